@@ -29,9 +29,9 @@ from worker.amqp.frames import ACK, MULTIPLE
 from worker.amqp.message import read_delivery_frames
 from worker.amqp.publishing import Confirm, Publication, Publisher
 from worker.amqp.session import AmqpSession
-from worker.batch.batcher import BatchSlot
+from worker.batch.lanes import Batch, NormalLane
 from worker.batch.pipeline import Pipeline
-from worker.batch.plan import ComputeLimits
+from worker.batch.plan import BatchPolicy, ComputeLimits
 from worker.batch.settle import AnswerPolicy, Settler
 from worker.batch.version_monitor import VersionMonitor
 from worker.jobs.delivery import Delivery, read_delivery
@@ -44,7 +44,7 @@ from worker.store.outcomes import OutcomeStore
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
-_NOWHERE: Final = BatchSlot(lambda: None, lambda: None)
+_NOWHERE: Final[Batch[Delivery]] = NormalLane[Delivery](BatchPolicy()).start([], 0.0)
 _MAX_BODY: Final = 1 << 20
 _WARM_UP: Final = 3
 """Number of batches that fill caches before counting starts."""

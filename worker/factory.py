@@ -79,10 +79,12 @@ def build_pipeline(  # noqa: PLR0913, PLR0917 - one argument per collaborator
     monitor: VersionMonitor,
     metrics: Metrics,
     on_settled: Callable[[Sequence[Answer]], None] = lambda _: None,
+    on_run: Callable[[RunCost], None] = lambda _: None,
 ) -> Pipeline:
     """Build the pipeline that runs micro-batches, with a cache of raw model outputs if enabled."""
     cache = OutputCache(store, settings.cache_ttl_s) if settings.cache_enabled else None
-    return Pipeline(models, settler, monitor, metrics, compute_limits(settings), cache=cache, on_settled=on_settled)
+    limits = compute_limits(settings)
+    return Pipeline(models, settler, monitor, metrics, limits, cache=cache, on_settled=on_settled, on_run=on_run)
 
 
 def build_feedback(  # noqa: PLR0913, PLR0917 - one argument per collaborator
@@ -148,7 +150,7 @@ def build_settler(
     return Settler(OutcomeStore(store, settings.result_ttl_s), metrics, performance, policy, shares)
 
 
-def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics, on_run: Callable[[RunCost], None]) -> Intake:
+def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> Intake:
     """Build the component that receives messages, fetches external datasets and forms micro-batches."""
     policy = BatchPolicy(settings.max_batch_size, settings.max_wait_ms / 1000, settings.eager, BATCHES_IN_FLIGHT)
     claims = Claims(
@@ -157,7 +159,7 @@ def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics, on_ru
         memory_bytes=settings.claim_memory_bytes,
         timeout_s=settings.claim_timeout_s,
     )
-    return Intake(claims, policy, pipeline.run, metrics, settings.max_body_bytes, on_run=on_run)
+    return Intake(claims, policy, pipeline.run, metrics, settings.max_body_bytes)
 
 
 def topology_of(settings: Settings) -> Topology:

@@ -100,10 +100,11 @@ class Service:
             self._is_under_load,
             self._callers_wait,
         )
+        self._stragglers = watch = StragglerWatch(self._store.commands, settings, settler, lambda: self._broker.session)
         self._pipeline = build_pipeline(
-            settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer
+            settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer, watch.record
         )
-        self._intake = build_intake(settings, self._pipeline, metrics, lambda run: self._stragglers.record(run))  # noqa: PLW0108 - created below
+        self._intake = build_intake(settings, self._pipeline, metrics)
         self._outbox = settler.outbox
         self._broker = Broker(
             session_opener(settings),
@@ -113,7 +114,6 @@ class Service:
             listen=lambda session, channel: self._control.listen(session, channel),  # noqa: PLW0108 - created below
             prefetch_count=settings.prefetch_count,
         )
-        self._stragglers = StragglerWatch(self._store.commands, settings, self._broker, settler)
         self._operations = Operations(
             self._readiness, self._swapper, self._broker, self._intake, settings.reload_jitter_s, self._stalled_s
         )

@@ -95,7 +95,7 @@ async def test_slow_worker_is_named_and_keeps_its_consumers(own_station, monkeyp
     async with running_service(own_station, cache_enabled=False) as worker, publisher(own_station.amqp_url) as jobs:
         for _ in range(5):
             await answered(b"odd")
-        assert worker.service._stragglers._times.upper_s is None
+        assert not worker.service._stragglers._times
         for number in range(5):
             await answered(tone(number))
         await until(lambda: worker.logged("consumer.stands_aside"))

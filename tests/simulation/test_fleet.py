@@ -29,13 +29,13 @@ def test_seeds_cover_every_fault():
 def test_simulation_notices_a_canary_that_is_timed_with_the_whole_batch(monkeypatch):
     """Its batches then leave the flight, so nothing limits the work that a modest caller must wait for."""
 
-    async def timing_everything(batch, steps, canary_steps, max_batch_size):
-        usual_s = 2 * batch.rollout.primary.model.session.full_batch_s * len(batch.deliveries) / max_batch_size
+    async def timing_everything(pipeline, batch, steps, canary):
+        usual_s = 2 * batch.rollout.primary.model.session.full_batch_s * len(batch.deliveries) / 32
         timer = asyncio.get_running_loop().call_later(0.05 + usual_s, batch.slot.leave_flight)
-        await all_of([*steps, *canary_steps])
+        await all_of([*steps, *(pipeline._answer(batch, group) for group in canary)])
         timer.cancel()
 
-    monkeypatch.setattr("worker.batch.pipeline._beside_canary", timing_everything)
+    monkeypatch.setattr("worker.batch.pipeline.Pipeline._beside_canary", timing_everything)
     assert "modest caller" in " ".join(violations(WITH_A_CANARY))
 
 

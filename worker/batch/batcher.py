@@ -8,35 +8,11 @@ from dataclasses import dataclass
 from typing import Final, Generic
 
 from heimdall.support.tasks import cancel_all
-from worker.batch.cost_model import RunCost
 from worker.batch.lanes import Batch, Item, Ticket
 from worker.batch.plan import BatchPolicy
 from worker.batch.scheduler import Scheduler
 
 _CANCEL_AGAIN_S: Final = 1.0
-
-
-@dataclass(frozen=True, slots=True)
-class BatchSlot:
-    """How a running batch reports its progress, so that later batches can start before it has finished.
-
-    All callbacks may be called more than once.
-
-    Attributes:
-        leave_features: the batch no longer occupies the features stage, so that the next one can be dispatched.
-        leave_flight: the rest of the batch runs at low priority, and no longer counts towards `max_in_flight`.
-        urgent: whether the batch is of the urgent lane, and must not queue behind the others' work.
-        set_work: takes the number of jobs that the batch has yet to compute.
-        record_run: takes the cost of jobs that were computed together.
-        in_flight_s: returns the time that the lane's running batches are expected to compute.
-    """
-
-    leave_features: Callable[[], None]
-    leave_flight: Callable[[], None]
-    urgent: bool = False
-    set_work: Callable[[int], None] = lambda _: None
-    record_run: Callable[[RunCost], None] = lambda _: None
-    in_flight_s: Callable[[], float] = float
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,25 +34,22 @@ class MicroBatcher(Generic[Item]):
         run_batch: runs one micro-batch of 1 to `max_batch_size` items to completion.
         on_crash: called with an exception that `run_batch` raised, which is a bug.
         on_given_up: called with the number of urgent items in a batch that expired while they waited here.
-        on_run: called with each run that a batch records while it is in flight.
     """
 
     def __init__(
         self,
         policy: BatchPolicy,
-        run_batch: Callable[[list[Item], BatchSlot], Awaitable[None]],
+        run_batch: Callable[[list[Item], Batch[Item]], Awaitable[None]],
         *,
         on_crash: Callable[[BaseException], None],
         on_given_up: Callable[[int], None] = lambda _: None,
-        on_run: Callable[[RunCost], None] = lambda _: None,
     ) -> None:
-        self._scheduler: Scheduler[Item] = Scheduler(policy)
+        self._wake = asyncio.Event()
+        self._scheduler: Scheduler[Item] = Scheduler(policy, self._wake.set)
         self._run_batch = run_batch
         self._on_crash = on_crash
         self._on_given_up = on_given_up
-        self._on_run = on_run
         self._tasks: set[asyncio.Task[None]] = set()
-        self._wake = asyncio.Event()
         self._active_at = time.monotonic()
         """When a batch last ended, or an item arrived at an idle batcher."""
 
@@ -112,13 +85,11 @@ class MicroBatcher(Generic[Item]):
 
         Each lane counts by itself, so that the batches of one cannot hide a hang in the other.
         """
-        times = []
-        for lane in self._scheduler.busy_lanes():
-            is_urgent = lane is self._scheduler.urgent
-            own = steps.urgent if is_urgent else steps.normal
-            # Large jobs use the normal lane's threads, so its batches may wait for them.
-            waits_for_large = not is_urgent or not lane.running
-            times.append(max(lane.progress_at, own, steps.background if waits_for_large else own))
+        urgent, normal, times = self._scheduler.urgent, self._scheduler.normal, []
+        if urgent.running or urgent.background:
+            times.append(max(urgent.progress_at, steps.urgent, steps.urgent if urgent.running else steps.background))
+        if normal.running or normal.background:  # Large jobs use this lane's threads, so its batches may wait for them.
+            times.append(max(normal.progress_at, steps.normal, steps.background))
         return min(times, default=self._active_at)
 
     async def run(self) -> None:
@@ -144,56 +115,28 @@ class MicroBatcher(Generic[Item]):
         """Cancel the running batches, and wait until they have ended."""
         await cancel_all(set(self._tasks), _CANCEL_AGAIN_S)
 
-    def withdraw(self) -> list[Item]:
-        """Remove and return all waiting items, so that the caller can requeue them."""
-        return self.drop(lambda _: True)
-
-    def drop(self, lost: Callable[[Item], bool]) -> list[Item]:
-        """Remove and return the waiting items for which the predicate `lost` is true."""
-        dropped = [ticket.item for ticket in self._scheduler if lost(ticket.item)]
-        self._scheduler.keep(lambda ticket: not lost(ticket.item))
+    def withdraw(self, which: Callable[[Item], bool] = lambda _: True) -> list[Item]:
+        """Remove and return waiting items, by default all of them."""
+        withdrawn = [ticket.item for ticket in self._scheduler if which(ticket.item)]
+        self._scheduler.keep(lambda ticket: not which(ticket.item))
         self._wake.set()
-        return dropped
+        return withdrawn
 
     def _start(self, batch: Batch[Item]) -> None:
-        lane, is_urgent = batch.lane, batch.lane is self._scheduler.urgent
-
-        def leave_features() -> None:
-            lane.leave_features(batch)
-            self._wake.set()
-
-        def leave_flight() -> None:
-            lane.leave_flight(batch)
-            self._wake.set()
-
-        def set_work(jobs: int) -> None:
-            batch.work = jobs
-            if is_urgent and self._scheduler.urgent.queues:
-                self._wake.set()
-
-        def record_run(run: RunCost) -> None:
-            if batch in lane.running:  # Large jobs and a slow canary say nothing about the speed of other jobs.
-                lane.record_run(batch, run, time.monotonic())
-                self._on_run(run)
-
         def on_done(ended: asyncio.Task[None]) -> None:
             self._active_at = time.monotonic()
-            lane.end(batch, self._active_at)
+            batch.lane.end(batch, self._active_at)
             self._tasks.discard(ended)
             self._wake.set()
 
-        if is_urgent and batch.work < len(batch.tickets):
+        if batch.is_urgent and batch.work < len(batch.tickets):
             self._on_given_up(sum(ticket.arrival <= ticket.deadline < batch.started for ticket in batch.tickets))
-        items = [ticket.item for ticket in batch.tickets]
-        slot = BatchSlot(leave_features, leave_flight, is_urgent, set_work, record_run, lambda: lane.in_flight_s)
-        task = asyncio.create_task(self._run_guarded(items, slot))
+        task = asyncio.create_task(self._run_guarded(batch))
         self._tasks.add(task)
         task.add_done_callback(on_done)
 
-    async def _run_guarded(self, items: list[Item], slot: BatchSlot) -> None:
+    async def _run_guarded(self, batch: Batch[Item]) -> None:
         try:
-            await self._run_batch(items, slot)
+            await self._run_batch([ticket.item for ticket in batch.tickets], batch)
         except Exception as error:  # A failed batch must not stop the others.
             self._on_crash(error)
-        finally:
-            slot.leave_features()

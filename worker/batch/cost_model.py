@@ -5,9 +5,8 @@ moving it, and whatever else misleads it is soon forgotten. This module does no 
 """
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import islice
-from operator import attrgetter
 from statistics import median_low
 from typing import Final, NamedTuple
 
@@ -24,7 +23,6 @@ _STALL_RATIO: Final = 1.5
 """A run that takes this multiple of a larger run's time has stalled, and says nothing about the fixed cost."""
 _MOST_FIXED_JOBS: Final = 1000.0
 """Limit on the fixed cost in jobs, for runs whose time does not grow with their size at all."""
-_SECONDS: Final = attrgetter("seconds")
 
 
 class RunCost(NamedTuple):
@@ -39,44 +37,43 @@ class RunCost(NamedTuple):
     least_each_s: float = 0.0
 
 
-class _Line(NamedTuple):
-    """The cost per job, and the fixed cost as the number of jobs that cost as much."""
-
-    each_s: float
-    fixed_jobs: float
-
-
 class CostModel:
-    """The measured speed of one lane."""
+    """The measured speed of one lane. The fixed cost is kept as the number of jobs that cost as much."""
 
     def __init__(self) -> None:
         self._runs: deque[RunCost] = deque()  # Newest first.
         self._has_forgotten = False
+        self._each_s, self._fixed_jobs = _FIRST_EACH_S, 1.0
         self._measured_fixed_jobs: float | None = None
-        self._fitted: _Line | None = _Line(_FIRST_EACH_S, 1.0)
 
     def observe(self, run: RunCost) -> None:
-        """Record a run."""
-        runs, self._fitted = self._runs, None
+        """Record a run, and fit the line again."""
+        runs = self._runs
         runs.appendleft(run)
-        while len(runs) > _MOST_RUNS or (len(runs) > _FEWEST_RUNS and sum(map(_SECONDS, runs)) > _MEMORY_S):
+        while len(runs) > _MOST_RUNS or (len(runs) > _FEWEST_RUNS and sum([each.seconds for each in runs]) > _MEMORY_S):
             runs.pop()
             self._has_forgotten = True
+        if estimates := _fixed_jobs_by_pair(runs):
+            # Unequal jobs and busy processors scatter the lines widely, so their median would often show a fixed cost.
+            self._measured_fixed_jobs = sorted(estimates)[len(estimates) // 4]
+        fixed_jobs = self._measured_fixed_jobs
+        if fixed_jobs is None:
+            # The rest of a lone job's time counts as fixed cost. If that is wrong, one batch is too long. The opposite
+            # error would give up calls that could have been answered.
+            fixed_jobs = max(1.0, min(runs).seconds / _FIRST_EACH_S - 1) if min(runs).jobs == 1 else 1.0
+        latest = list(islice(runs, _LATEST))
+        unexplained = [each.seconds / each.least_each_s - each.jobs for each in latest if each.least_each_s]
+        self._fixed_jobs = fixed_jobs = max(0.0, min(fixed_jobs, median_low(unexplained or [fixed_jobs])))
+        # Each job has a vote, because a large run shows the cost per job better.
+        self._each_s = median_low(each.seconds / (fixed_jobs + each.jobs) for each in latest for _ in range(each.jobs))
 
     def seconds(self, jobs: int, batches: int = 1) -> float:
         """Return the time for so many jobs in so many batches."""
-        each_s, fixed_jobs = self._fitted or self._fit()
-        return each_s * (batches * fixed_jobs + jobs)
+        return self._each_s * (batches * self._fixed_jobs + jobs)
 
     def jobs_within(self, seconds: float) -> int:
         """Return the size of the largest batch that takes no longer."""
-        each_s, fixed_jobs = self._fitted or self._fit()
-        return int(round(seconds / each_s - fixed_jobs, 6))  # Rounded first, or three lone jobs might count as two.
-
-    @property
-    def mean_job_s(self) -> float:
-        """Seconds per job in the latest runs, including the fixed cost, or 0 if there was none."""
-        return median_low([run.seconds / run.jobs for run in islice(self._runs, _LATEST)] or [0.0])
+        return int(round(seconds / self._each_s - self._fixed_jobs, 6))  # Or three lone jobs might count as two.
 
     @property
     def is_guess(self) -> bool:
@@ -88,39 +85,13 @@ class CostModel:
         sizes = [*coming, *(run.jobs for run in self._runs)]
         return self._has_forgotten and max(sizes) < TELLING_RATIO * min(sizes)
 
-    def _fit(self) -> _Line:
-        self._measure_fixed_jobs()
-        latest, fixed_jobs = list(islice(self._runs, _LATEST)), self._measured_fixed_jobs
-        if fixed_jobs is None:
-            # The rest of a lone job's time counts as fixed cost. If that is wrong, one batch is too long. The opposite
-            # error would give up calls that could have been answered.
-            lone = min(self._runs)
-            fixed_jobs = max(1.0, lone.seconds / _FIRST_EACH_S - 1) if lone.jobs == 1 else 1.0
-        unexplained = [run.seconds / run.least_each_s - run.jobs for run in latest if run.least_each_s]
-        fixed_jobs = max(0.0, min(fixed_jobs, median_low(unexplained or [fixed_jobs])))
-        # Each job has a vote, because a large run shows the cost per job better.
-        each_s = median_low(run.seconds / (fixed_jobs + run.jobs) for run in latest for _ in range(run.jobs))
-        self._fitted = _Line(each_s, fixed_jobs)
-        return self._fitted
 
-    def _measure_fixed_jobs(self) -> None:
-        """Draw a line through each pair of runs, as the Theil-Sen estimator does, and take the lower quartile.
-
-        Unequal jobs and busy processors scatter the lines widely, and their median would often show a fixed cost.
-        """
-        largest = max(self._runs).jobs
-        estimates = [
-            _fixed_jobs(small, large)
-            for small in self._runs
-            if largest >= TELLING_RATIO * small.jobs
-            for large in self._runs
-            if large.jobs >= TELLING_RATIO * small.jobs and small.seconds <= _STALL_RATIO * large.seconds
-        ]
-        if estimates:
-            self._measured_fixed_jobs = min(sorted(estimates)[len(estimates) // 4], _MOST_FIXED_JOBS)
-
-
-def _fixed_jobs(small: RunCost, large: RunCost) -> float:
-    """Return the intercept of the line through two runs, divided by its slope."""
-    each_s = (large.seconds - small.seconds) / (large.jobs - small.jobs)
-    return small.seconds / each_s - small.jobs if each_s > 0 else _MOST_FIXED_JOBS
+def _fixed_jobs_by_pair(runs: Sequence[RunCost]) -> list[float]:
+    """Draw a line through each pair of runs, as the Theil-Sen estimator does. Return its intercept over its slope."""
+    largest, estimates = max(runs).jobs, []
+    for small in (run for run in runs if TELLING_RATIO * run.jobs <= largest):
+        for large in runs:
+            if large.jobs >= TELLING_RATIO * small.jobs and small.seconds <= _STALL_RATIO * large.seconds:
+                each_s = (large.seconds - small.seconds) / (large.jobs - small.jobs)
+                estimates.append(small.seconds / max(each_s, small.seconds / _MOST_FIXED_JOBS) - small.jobs)
+    return estimates

@@ -9,9 +9,8 @@ import structlog
 
 from worker.amqp.message import Message
 from worker.amqp.session import AmqpSession
-from worker.batch.batcher import BatchSlot, MicroBatcher, Steps
-from worker.batch.cost_model import RunCost
-from worker.batch.lanes import Ticket
+from worker.batch.batcher import MicroBatcher, Steps
+from worker.batch.lanes import Batch, Ticket
 from worker.batch.plan import BatchPolicy
 from worker.jobs.claims import Claims
 from worker.jobs.delivery import Delivery, read_delivery
@@ -19,7 +18,7 @@ from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)
 
-RunBatch = Callable[[Sequence[Delivery], BatchSlot], Awaitable[None]]
+RunBatch = Callable[[Sequence[Delivery], Batch[Delivery]], Awaitable[None]]
 
 _SURELY_EXPIRED_S: Final = 0.002
 """The scheduler's deadline is this much later than the job's, so that the pipeline rejects what it has given up."""
@@ -33,18 +32,10 @@ class Intake:
         policy: decides when a batch is dispatched.
         run_batch: runs one micro-batch to completion.
         max_body_bytes: maximum size of a message body.
-        on_run: called with the cost of jobs that were computed together.
     """
 
-    def __init__(  # noqa: PLR0913 - one argument per collaborator
-        self,
-        claims: Claims,
-        policy: BatchPolicy,
-        run_batch: RunBatch,
-        metrics: Metrics,
-        max_body_bytes: int,
-        *,
-        on_run: Callable[[RunCost], None] = lambda _: None,
+    def __init__(
+        self, claims: Claims, policy: BatchPolicy, run_batch: RunBatch, metrics: Metrics, max_body_bytes: int
     ) -> None:
         self._claims = claims
         self._run_batch = run_batch
@@ -53,7 +44,6 @@ class Intake:
             self._run,
             on_crash=lambda error: log.error("batch.crashed", exc_info=error),
             on_given_up=metrics.shed.inc,
-            on_run=on_run,
         )
         self._metrics = metrics
         self._max_body_bytes = max_body_bytes
@@ -115,7 +105,7 @@ class Intake:
 
     def drop_lost(self) -> None:
         """Discard the waiting jobs whose AMQP session has been lost. The broker will redeliver them."""
-        self._claims.forget(self._batcher.drop(lambda delivery: not delivery.held))
+        self._claims.forget(self._batcher.withdraw(lambda delivery: not delivery.held))
 
     def close(self) -> None:
         """Stop the threads that fetch external datasets."""
@@ -124,7 +114,7 @@ class Intake:
     def _queue(self, delivery: Delivery) -> None:
         self._batcher.put(ticket_of(delivery))
 
-    async def _run(self, deliveries: Sequence[Delivery], slot: BatchSlot) -> None:
+    async def _run(self, deliveries: Sequence[Delivery], slot: Batch[Delivery]) -> None:
         try:
             await self._run_batch(deliveries, slot)
         finally:

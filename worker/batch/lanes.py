@@ -84,7 +84,7 @@ class Ticket(Generic[Item]):
 
 @dataclass(eq=False, slots=True)
 class Batch(Generic[Item]):
-    """Jobs that run together.
+    """Jobs that run together. They report their progress here, so that later batches can start before they end.
 
     Attributes:
         work: the number of jobs that it has yet to compute. At first, these are all that have not expired.
@@ -97,12 +97,48 @@ class Batch(Generic[Item]):
     work: int
     computed_at: float | None = None
 
+    @property
+    def is_urgent(self) -> bool:
+        """Whether it is of the urgent lane, and must not queue behind the others' work."""
+        return isinstance(self.lane, UrgentLane)
+
+    @property
+    def is_in_flight(self) -> bool:
+        """Whether it counts towards `max_in_flight`."""
+        return self in self.lane.running
+
+    def leave_features(self) -> None:
+        """Free the features stage, if this batch occupies it."""
+        if self.lane.in_features is self:
+            self.lane.in_features = None
+            self.lane.on_room()
+
+    def record_run(self, run: RunCost, now: float) -> None:
+        """Record what it took to compute some of its jobs."""
+        self.lane.cost.observe(run)
+        self.lane.computed_at = self.computed_at = now
+
+    def finish_work(self, jobs: int) -> None:
+        """Record that so many of its jobs need no more computation."""
+        self.work = max(0, self.work - jobs)
+        if jobs and self.is_urgent:
+            self.lane.on_room()
+
+    def leave_flight(self) -> None:
+        """Go on in the background."""
+        self.leave_features()
+        if self.is_in_flight:
+            self.lane.running.remove(self)
+            self.lane.background.append(self)
+            self.lane.on_room()
+
 
 @dataclass(eq=False)
 class Lane(Generic[Item]):
     """The running batches of one priority. Subclasses hold the waiting jobs.
 
     Attributes:
+        on_room: called when a further batch may be able to start.
         running: the batches that count towards `max_in_flight`, oldest first.
         background: the batches of large jobs, which do not.
         in_features: the batch that occupies the features stage.
@@ -112,6 +148,7 @@ class Lane(Generic[Item]):
     """
 
     policy: BatchPolicy
+    on_room: Callable[[], None] = lambda: None
     cost: CostModel = field(default_factory=CostModel)
     running: list[Batch[Item]] = field(default_factory=list)
     background: list[Batch[Item]] = field(default_factory=list)
@@ -139,26 +176,9 @@ class Lane(Generic[Item]):
         self.in_features = batch
         return batch
 
-    def leave_features(self, batch: Batch[Item]) -> None:
-        """Free the features stage, if this batch occupies it."""
-        if self.in_features is batch:
-            self.in_features = None
-
-    def record_run(self, batch: Batch[Item], run: RunCost, now: float) -> None:
-        """Record a run of a batch in flight."""
-        self.cost.observe(run)
-        self.computed_at = batch.computed_at = now
-
-    def leave_flight(self, batch: Batch[Item]) -> None:
-        """Let a batch go on in the background."""
-        self.leave_features(batch)
-        if batch in self.running:
-            self.running.remove(batch)
-            self.background.append(batch)
-
     def end(self, batch: Batch[Item], now: float) -> None:
         """Record that a batch has ended."""
-        self.leave_features(batch)
+        batch.leave_features()
         if not self.running or batch is self.running[0]:  # Other batches may pass one that hangs.
             self.progress_at = now
         if batch in self.background:
@@ -208,7 +228,7 @@ class NormalLane(Lane[Item]):
         if self.due_in(now) != 0.0:
             return []
         are_callers_near = now < self.urgent_at + _CALLERS_NEAR_S
-        most = self.policy.short_size(self.cost.mean_job_s) if are_callers_near else None
+        most = self.policy.short_size(self.cost.jobs_within) if are_callers_near else None
         return self.policy.cut(self.waiting, _SIZE, most)
 
 

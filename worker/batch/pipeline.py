@@ -29,10 +29,11 @@ from worker.batch.answers import (
     refusal_answer,
     stored_answer,
 )
-from worker.batch.batcher import BatchSlot, Steps
+from worker.batch.batcher import Steps
 from worker.batch.canary import Canary, Fallback
 from worker.batch.cost_model import RunCost
 from worker.batch.executor import BatchOutputs, Executor
+from worker.batch.lanes import Batch
 from worker.batch.plan import ComputeLimits, JobGroup, plan
 from worker.batch.settle import Settler
 from worker.batch.threads import SMALL_BYTES, SMALL_SAMPLES, LowPriority, Runner, Stage, all_of
@@ -60,8 +61,6 @@ With two, one run can compute its features while the model processes the other.
 """
 _JSON_COST: Final = 4
 """Weight of a byte of JSON. The event loop then parses up to 256 KiB at a time, which takes about 3 ms."""
-
-_Step = Awaitable[None]
 
 
 class _Threads:
@@ -91,23 +90,17 @@ class _BatchContext:
 
     Attributes:
         settled: collects the answers that were sent.
-        work: the number of small jobs that it has yet to compute.
         parsing_s: the mean time that parsing a job took.
     """
 
     deliveries: Sequence[Delivery]
-    slot: BatchSlot
+    slot: Batch[Delivery]
     threads: _Threads
     rollout: Rollout[ModelVersion]
     fallback: Fallback
     outputs: BatchOutputs = field(default_factory=BatchOutputs)
     settled: list[Answer] = field(default_factory=list)
-    work: int = 0
     parsing_s: float = 0.0
-
-    def add_work(self, jobs: int) -> None:
-        self.work += jobs
-        self.slot.set_work(self.work)
 
 
 class Pipeline:
@@ -118,6 +111,7 @@ class Pipeline:
         settler: looks up stored outcomes, and settles jobs.
         cache: cache of raw outputs, or None.
         on_settled: called with answers once they are acknowledged; must not block.
+        on_run: called with the cost of each run of ordinary jobs.
     """
 
     def __init__(  # noqa: PLR0913 - one argument per collaborator
@@ -130,10 +124,12 @@ class Pipeline:
         *,
         cache: OutputCache | None = None,
         on_settled: Callable[[Sequence[Answer]], None] = lambda _: None,
+        on_run: Callable[[RunCost], None] = lambda _: None,
     ) -> None:
         self._models = models
         self._settler = settler
         self._on_settled = on_settled
+        self._on_run = on_run
         self._monitor = monitor
         self._metrics = metrics
         self._limits = limits
@@ -158,7 +154,7 @@ class Pipeline:
         for stage in (self._normal, self._urgent, self._canary):
             stage.close()
 
-    async def run(self, deliveries: Sequence[Delivery], slot: BatchSlot) -> None:
+    async def run(self, deliveries: Sequence[Delivery], slot: Batch[Delivery]) -> None:
         """Run one micro-batch to completion.
 
         Every job ends up acknowledged or requeued. If its AMQP session was lost, the broker redelivers it.
@@ -167,7 +163,7 @@ class Pipeline:
         while attempts:
             attempts.extendleft(reversed(await self._attempt(attempts.popleft(), slot)))
 
-    async def _attempt(self, attempt: _Attempt, slot: BatchSlot) -> list[_Attempt]:
+    async def _attempt(self, attempt: _Attempt, slot: Batch[Delivery]) -> list[_Attempt]:
         """Run jobs once. Return the further attempts that are needed to finish them."""
         held = [delivery for delivery in attempt.deliveries if delivery.held]
         if not held:
@@ -178,7 +174,7 @@ class Pipeline:
             with self._models.lease() as rollout:
                 fallback = Fallback(self._canary, rollout, self._rules, attempt.earlier_error)
                 may_fall_back = bool(fallback.runners) and attempt.earlier_error is None
-                batch = _BatchContext(held, slot, self._urgent if slot.urgent else self._normal, rollout, fallback)
+                batch = _BatchContext(held, slot, self._urgent if slot.is_urgent else self._normal, rollout, fallback)
                 with tracing.batch(held, batch.settled):
                     await self._run(batch)
         except VersionAtFault as fault:
@@ -200,26 +196,22 @@ class Pipeline:
         of_production, of_canary = batch.fallback.divide(jobs)
         production = plan(of_production, batch.outputs.samples, self._limits)
         canary = plan(of_canary, batch.outputs.samples, self._limits)
-        batch.add_work(sum([len(group.jobs) for group in production + canary if _is_work(group)]))
+        batch.slot.work = work = sum([len(group.jobs) for group in production + canary if _is_work(group)])
+        if not work:
+            batch.slot.leave_features()
         # Runs that share a processor slow each other, and two versions differ in speed. So only one of them is timed.
         timed = batch.rollout.primary if any(map(_is_work, production)) else batch.rollout.canary
-        batch.outputs.on_run = partial(_record_run, batch.slot, timed, batch.parsing_s)
-        if not batch.work:
-            batch.slot.leave_features()
+        batch.outputs.on_run = partial(self._record_run, batch.slot, timed, batch.parsing_s)
         steps = [self._settle(batch, answers)] if answers else []  # First, since features may block the event loop.
         steps += [self._answer(batch, group) for group in production if not group.large]
-        canary_steps = [self._answer(batch, group) for group in canary if not group.large]
-        await (
-            _beside_canary(batch, steps, canary_steps, self._limits.max_batch_size) if canary_steps else all_of(steps)
-        )
+        await (self._beside_canary(batch, steps, canary) if canary else all_of(steps))
         if large := [group for group in production + canary if group.large]:
             batch.slot.leave_flight()
             await all_of([self._answer(batch, group) for group in large])
 
     async def _answer(self, batch: _BatchContext, group: JobGroup) -> None:
         jobs = await batch.fallback.complete(await self._compute(batch, group), partial(self._compute_anew, batch))
-        if _is_work(group):
-            batch.add_work(-len(group.jobs))
+        batch.slot.finish_work(len(group.jobs) * _is_work(group))
         with tracing.stage("geometry"):
             encode = partial(encode_answers, jobs, self._settler.policy.stale_after_s)
             answers = await self._geometry_runner(batch, group).run(encode, small=True)
@@ -311,6 +303,33 @@ class Pipeline:
         batch.settled += settled
         self._on_settled(settled)
 
+    def _record_run(
+        self, slot: Batch[Delivery], timed: ModelVersion | None, parsing_s: float, version: ModelVersion, run: RunCost
+    ) -> None:
+        if version is timed and slot.is_in_flight:  # Large jobs and a slow canary say nothing about other jobs.
+            run = RunCost(run.jobs, run.seconds + run.jobs * parsing_s, run.least_each_s + parsing_s)
+            slot.record_run(run, time.monotonic())
+            self._on_run(run)
+
+    async def _beside_canary(
+        self, batch: _BatchContext, steps: Sequence[Awaitable[None]], canary: Sequence[JobGroup]
+    ) -> None:
+        """Run production's steps, and answer the canary's small jobs. If only a slow canary is left, make room."""
+        production = asyncio.ensure_future(all_of(steps))
+        full_batch_s = batch.rollout.primary.model.session.full_batch_s
+        warm_up_s = full_batch_s * len(batch.deliveries) / self._limits.max_batch_size
+
+        async def make_room() -> None:
+            await asyncio.wait([production])
+            await batch.fallback.until_slow(lambda: max(warm_up_s, batch.slot.lane.in_flight_s))
+            batch.slot.leave_flight()
+
+        making_room = asyncio.create_task(make_room())
+        try:
+            await all_of([production, *(self._answer(batch, group) for group in canary if not group.large)])
+        finally:
+            making_room.cancel()
+
     # Large jobs
 
     async def _compute_large(self, batch: _BatchContext, group: JobGroup) -> None:
@@ -331,7 +350,9 @@ class Pipeline:
 
     # Faults
 
-    async def _wait_for_next_version(self, held: Sequence[Delivery], slot: BatchSlot, fault: VersionAtFault) -> None:
+    async def _wait_for_next_version(
+        self, held: Sequence[Delivery], slot: Batch[Delivery], fault: VersionAtFault
+    ) -> None:
         """Hold the jobs until the faulty model version has been replaced, or their session is lost."""
         log.warning("batch.kept", jobs=len(held), reason=str(fault))
         slot.leave_features()
@@ -366,32 +387,6 @@ class Pipeline:
 def _is_work(group: JobGroup) -> bool:
     """Return whether the scheduler must allow time for a group. Cached jobs need none, and large ones give way."""
     return bool(group.runs) and not group.large
-
-
-def _record_run(
-    slot: BatchSlot, timed: ModelVersion | None, parsing_s: float, version: ModelVersion, run: RunCost
-) -> None:
-    if version is timed:
-        slot.record_run(RunCost(run.jobs, run.seconds + run.jobs * parsing_s, run.least_each_s + parsing_s))
-
-
-async def _beside_canary(
-    batch: _BatchContext, steps: Sequence[_Step], canary_steps: Sequence[_Step], max_batch_size: int
-) -> None:
-    """Run production's and the canary's steps. A batch that is left waiting for a slow canary makes room for others."""
-    production = asyncio.ensure_future(all_of(steps))
-    warm_up_s = batch.rollout.primary.model.session.full_batch_s * len(batch.deliveries) / max_batch_size
-
-    async def make_room() -> None:
-        await asyncio.wait([production])
-        await batch.fallback.until_slow(lambda: max(warm_up_s, batch.slot.in_flight_s()))
-        batch.slot.leave_flight()
-
-    making_room = asyncio.create_task(make_room())
-    try:
-        await all_of([production, *canary_steps])
-    finally:
-        making_room.cancel()
 
 
 def _parsing_size(delivery: Delivery) -> int:

@@ -77,10 +77,9 @@ class BatchPolicy:
             return 0.0
         return max(0.0, first_arrival + self.max_wait - now)
 
-    def short_size(self, item_s: float) -> int:
-        """Return the size of a batch that takes about `SHORT_BATCH_S`, if each item takes `item_s` seconds."""
-        fitting = int(SHORT_BATCH_S / item_s) if item_s > 0 else self.max_batch_size
-        return min(self.max_batch_size, max(fitting, self.max_batch_size // _SMALLEST_SHARE, 1))
+    def short_size(self, jobs_within: Callable[[float], int]) -> int:
+        """Return the size of a batch that takes about `SHORT_BATCH_S`, given how many jobs fit into a time."""
+        return min(self.max_batch_size, max(jobs_within(SHORT_BATCH_S), self.max_batch_size // _SMALLEST_SHARE, 1))
 
     def cut(
         self, waiting: "deque[Waiting]", size_of: Callable[[Waiting], int], most: int | None = None

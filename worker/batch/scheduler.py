@@ -13,19 +13,16 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Generic
 
-from worker.batch.lanes import Batch, Item, Lane, NormalLane, Ticket, UrgentLane
+from worker.batch.lanes import Batch, Item, NormalLane, Ticket, UrgentLane
 from worker.batch.plan import BatchPolicy
 
 
 class Scheduler(Generic[Item]):
-    """Holds the waiting jobs and the running batches. Iterating yields the waiting jobs.
+    """Holds the waiting jobs and the running batches. Iterating yields the waiting jobs."""
 
-    Whoever runs a batch reports its progress to `batch.lane`.
-    """
-
-    def __init__(self, policy: BatchPolicy) -> None:
-        self.urgent: UrgentLane[Item] = UrgentLane(policy)
-        self.normal: NormalLane[Item] = NormalLane(policy)
+    def __init__(self, policy: BatchPolicy, on_room: Callable[[], None] = lambda: None) -> None:
+        self.urgent: UrgentLane[Item] = UrgentLane(policy, on_room)
+        self.normal: NormalLane[Item] = NormalLane(policy, on_room)
         self._is_eager = policy.eager
         self._suspects: deque[Ticket[Item]] = deque()
 
@@ -71,10 +68,6 @@ class Scheduler(Generic[Item]):
         if self._is_isolating:
             return None
         return self.urgent.due_in(now) or self.normal.due_in(now)
-
-    def busy_lanes(self) -> list[Lane[Item]]:
-        """Return the lanes that have batches in progress."""
-        return [lane for lane in (self.urgent, self.normal) if lane.running or lane.background]
 
     @property
     def _is_isolating(self) -> bool:

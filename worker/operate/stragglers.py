@@ -5,17 +5,18 @@ store and send its answer. The wait behind other jobs is left out, because it de
 """
 
 import asyncio
+import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from statistics import median, median_high
-from typing import Final
+from statistics import median_high
+from typing import Final, NamedTuple
 
 import structlog
 
 from heimdall.store.client import FAILURES, RedisClient
 from heimdall.wire.control import Slowness
-from worker.amqp.broker import Broker
+from worker.amqp.session import AmqpSession
 from worker.batch.cost_model import RunCost
 from worker.batch.settle import Settler
 from worker.config import Settings
@@ -36,54 +37,43 @@ _MARGIN_S: Final = 0.1
 """A worker is slow if its jobs take `_FACTOR` times as long as the others', plus this. Less would hardly be noticed."""
 
 
-class ServiceTimes:
-    """One job's service time from each of a worker's last runs. Jobs that ran together count once."""
+class ServiceTime(NamedTuple):
+    """A job's service time, and the part of it that was spent on the link from the broker."""
 
-    def __init__(self) -> None:
-        self._total_s: deque[float] = deque(maxlen=_RUNS)
-        self._link_s: deque[float] = deque(maxlen=_RUNS)
+    total_s: float
+    link_s: float = 0.0
 
-    def add(self, total_s: float, link_s: float) -> None:
-        """Record a service time, and the part of it that was spent on the link from the broker."""
-        self._total_s.append(total_s)
-        self._link_s.append(link_s)
 
-    @property
-    def upper_s(self) -> float | None:
-        """The time that the jobs usually stay below, or None while there are too few."""
-        return sorted(self._total_s)[-1 - _OUTLIERS] if len(self._total_s) == _RUNS else None
+def upper_s(times: Sequence[ServiceTime]) -> float | None:
+    """Return the time that a worker's jobs usually stay below, or None while there are too few."""
+    return sorted(times)[-1 - _OUTLIERS].total_s if len(times) == _RUNS else None
 
-    def slowness(self, others_s: Sequence[float]) -> Slowness | None:
-        """Compare with the `upper_s` of each other worker. Return None unless this worker is clearly slower."""
-        if len(self._total_s) < _RUNS or not others_s:
-            return None
-        usual_s = median_high(others_s)
-        if sorted(self._total_s)[_OUTLIERS] <= _FACTOR * usual_s + _MARGIN_S:
-            return None
-        return Slowness(delay_s=median(self._total_s), link_s=median(self._link_s), others_s=usual_s)
+
+def compare(times: Sequence[ServiceTime], others_s: Sequence[float]) -> Slowness | None:
+    """Compare a worker's times with the `upper_s` of each other worker. Return None unless it is clearly slower."""
+    ranked, usual_s = sorted(times), median_high(others_s or [math.inf])
+    if len(ranked) < _RUNS or ranked[_OUTLIERS].total_s <= _FACTOR * usual_s + _MARGIN_S:
+        return None
+    return Slowness(delay_s=ranked[_RUNS // 2].total_s, link_s=ranked[_RUNS // 2].link_s, others_s=usual_s)
 
 
 class StragglerWatch:
-    """Exchanges service times through Redis. A report is a time in seconds, or empty if there is none to compare.
+    """Exchanges service times through Redis. A report is a time in seconds, or empty if there is none to compare."""
 
-    Attributes:
-        slowness: by how much this worker is slower than the others, or None unless it is much slower.
-    """
-
-    def __init__(self, commands: RedisClient, settings: Settings, broker: Broker, settler: Settler) -> None:
+    def __init__(
+        self, commands: RedisClient, settings: Settings, settler: Settler, session: Callable[[], AmqpSession | None]
+    ) -> None:
         self._board = FleetBoard(commands, f"service:{settings.model_name}:{settings.queue}")
         # Workers of 0.8.0 report times that include the wait. They must not see ours, or they would stand aside.
         self._released_board = FleetBoard(commands, f"queue:{settings.queue}")
-        self._broker = broker
-        self._settler = settler
-        self._times = ServiceTimes()
+        self._settler, self._session = settler, session
+        self._times: deque[ServiceTime] = deque(maxlen=_RUNS)
         self.slowness: Slowness | None = None
 
     def record(self, run: RunCost) -> None:
-        """Record the service time of a job of this run."""
-        if (session := self._broker.session) is not None:
-            own_s = run.seconds / run.jobs + self._settler.round_trips_s
-            self._times.add(session.transfer_s + own_s, session.transfer_s)
+        """Record the service time of one job of this run."""
+        link_s = session.transfer_s if (session := self._session()) else 0.0
+        self._times.append(ServiceTime(link_s + run.seconds / run.jobs + self._settler.round_trips_s, link_s))
 
     async def run(self) -> None:
         """Compare until cancelled. While Redis fails, the worker takes no jobs anyway, and the last result stays."""
@@ -93,14 +83,13 @@ class StragglerWatch:
                 await self._compare()
 
     async def _compare(self) -> None:
-        session = self._broker.session
-        own_s = self._times.upper_s if session is not None and session.is_consuming else None
+        own_s = upper_s(self._times) if (session := self._session()) and session.is_consuming else None
         own = b"" if own_s is None else b"%.4f" % own_s
         reports = await self._board.exchange_reports(own)
         with suppress(ValueError):  # A full Redis may have evicted it.
             reports.remove(own)
         others_s = [float(report) for report in reports + await self._released_board.reports() if report]
-        was_slow, self.slowness = self.slowness, self._times.slowness(others_s) if own else None
+        was_slow, self.slowness = self.slowness, compare(self._times, others_s) if own else None
         if self.slowness and not was_slow:
             log.warning("consumer.stands_aside", **{name: round(seconds, 3) for name, seconds in self.slowness})
         elif was_slow and not self.slowness:

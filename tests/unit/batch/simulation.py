@@ -110,7 +110,7 @@ class Simulation:
             seconds = (self.model.fixed_s + batch.work * self.model.job_s) * self.random.uniform(0.8, 1.2)
             done = self._model_free_at = max(self.now, self._model_free_at) + seconds
             self.at(done, lambda: self._computed(batch, seconds))
-        self.at(self.now + 0.001, lambda: batch.lane.leave_features(batch))
+        self.at(self.now + 0.001, batch.leave_features)
         for ticket in batch.tickets:
             is_computed = ticket.deadline >= self.now
             end = (done if is_computed else self.now) + ROUND_TRIPS_S
@@ -118,8 +118,8 @@ class Simulation:
         self.at(done + ROUND_TRIPS_S, lambda: batch.lane.end(batch, self.now))
 
     def _computed(self, batch, seconds):
-        batch.lane.record_run(batch, RunCost(batch.work, seconds), self.now)
-        batch.work = 0
+        batch.record_run(RunCost(batch.work, seconds), self.now)
+        batch.finish_work(batch.work)
 
     def _settle(self, call, then, is_computed):
         call.ended, call.computed = self.now, is_computed

@@ -42,7 +42,7 @@ class Stage:
     async def run_batch(self, batch, slot):
         """Record a batch, and hold it or raise an error if the test has asked for that."""
         self.batches.append(batch)
-        slot.record_run(RunCost(len(batch), 0.001))
+        slot.record_run(RunCost(len(batch), 0.001), time.monotonic())
         self.leaves.append(slot.leave_features)
         self.flight_exits.append(slot.leave_flight)
         self.beside.append(self.running)
@@ -419,7 +419,7 @@ async def test_drop_method_removes_the_waiting_items_that_match_a_predicate():
     async with running(stage, FOREVER) as batcher:
         for arrival in ("a", "b", "c"):
             batcher.put(arrival)
-        batcher.drop(lambda arrival: arrival != "b")
+        batcher.withdraw(lambda arrival: arrival != "b")
         assert batcher.withdraw() == ["b"]
 
 
@@ -452,7 +452,7 @@ async def test_urgent_batch_starts_beside_the_normal_ones():
         assert stage.batches[2][0] == "e"
 
 
-@pytest.mark.parametrize(("first", "sizes"), [("a", [8, 8]), ("A", [8, 2])])
+@pytest.mark.parametrize(("first", "sizes"), [("a", [8, 8]), ("A", [2, 2])])
 async def test_slow_batches_are_shortened_only_while_callers_are_near(monkeypatch, first, sizes):
     """Without urgent jobs, a backlog drains in full batches."""
     monkeypatch.setattr("worker.batch.plan.SHORT_BATCH_S", 1e-9)

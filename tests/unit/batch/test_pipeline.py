@@ -24,10 +24,10 @@ from tests.support.runs import delivered
 from tests.support.waiting import until
 from tests.unit.jobs.messages import Message, sigmf_message
 from worker.batch import settle as settling
-from worker.batch.batcher import BatchSlot
 from worker.batch.fault_check import FaultCheck
+from worker.batch.lanes import NormalLane
 from worker.batch.pipeline import Pipeline
-from worker.batch.plan import ComputeLimits
+from worker.batch.plan import BatchPolicy, ComputeLimits
 from worker.batch.version_monitor import VersionMonitor
 from worker.errors import Unavailable
 from worker.rollout.plan import Rollout
@@ -36,9 +36,14 @@ from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
 MAX_BATCH = 4
-NOWHERE = BatchSlot(lambda: None, lambda: None)
 LOUD = tone(0, amplitude=1000.0)
 FAILS = Shape(fails_above=0.0)
+LANE = NormalLane(BatchPolicy())
+
+
+def in_flight():
+    """Return the scheduler's record of a batch that has just started."""
+    return LANE.start([], 0.0)
 
 
 class Session:
@@ -139,13 +144,13 @@ class Line:
         messages = [
             sigmf_message(1, message_id=name, body=LOUD, headers=headers, redelivered=deliveries > 0) for name in names
         ]
-        await self.pipeline.run([delivered(m, self.session) for m in messages], NOWHERE)
+        await self.pipeline.run([delivered(m, self.session) for m in messages], in_flight())
 
     async def run_large(self, name, samples=20):
         """Run a batch job with `samples` windows, each of which covers the whole recording."""
         everything = [{"sample_start": 0, "sample_count": len(LOUD) // 8}] * samples
         message = sigmf_message(1, message_id=name, body=LOUD, info={"heimdall:samples": everything})
-        await self.pipeline.run([delivered(message, self.session)], NOWHERE)
+        await self.pipeline.run([delivered(message, self.session)], in_flight())
 
     @property
     def runs(self):
@@ -241,7 +246,7 @@ async def test_absurdly_large_samples_do_not_trigger_a_rollback(line, good, bad,
     line.models.replace(Rollout(bad) if role == "production" else Rollout(good, bad, 100.0))
     for name in names(12):
         message = sigmf_message(1, message_id=name, body=tone(0, amplitude=1e12))
-        await asyncio.wait_for(line.pipeline.run([delivered(message, line.session)], NOWHERE), 60)
+        await asyncio.wait_for(line.pipeline.run([delivered(message, line.session)], in_flight()), 60)
     errors = {answer.outcome.error for answer in line.settler.answered.values()}
     assert (errors, line.failed) == ({"inference_failed" if role == "production" else None}, [])
 
@@ -597,7 +602,7 @@ async def test_error_for_an_expired_job_says_whether_clock_skew_may_be_the_cause
     now = time.time()
     stamp = None if published_s is None else datetime.fromtimestamp(int(now + published_s), UTC)
     job = delivered(sigmf_message(headers={"deadline_ms": int(1000 * (now - 5))}, timestamp=stamp), line.session)
-    await line.pipeline.run([replace(job, received=job.received + delivered_s)], NOWHERE)
+    await line.pipeline.run([replace(job, received=job.received + delivered_s)], in_flight())
     problem = Problem.model_validate_json(line.settler.answered["job-1"].outcome.body)
     assert re.search(said, problem.detail)
     assert "clock" in problem.remedy
@@ -628,7 +633,7 @@ async def test_arrival_time_jobs_are_batched_and_cached(line, good):
 
     async def run(**named):
         messages = [Message(body, name, "application/json") for name, body in named.items()]
-        await line.pipeline.run([delivered(message, line.session) for message in messages], NOWHERE)
+        await line.pipeline.run([delivered(message, line.session) for message in messages], in_flight())
         return [line.result(name) for name in named]
 
     first = await run(a=bodies[0], b=bodies[1], c=bodies[2])
@@ -683,7 +688,7 @@ async def test_pipeline_failure_leaves_no_reference_cycle(line, good, bad, monke
 
 async def test_batch_keeps_its_place_in_flight_while_anything_but_the_canarys_run_is_slow(line, good, folder):
     """Here, sending the replies takes several times as long as the canary's run may."""
-    settle, left = line.settler.settle, []
+    settle, slot = line.settler.settle, in_flight()
 
     async def settle_slowly(*arguments):
         await asyncio.sleep(0.2 if arguments[0][0].version is not good else 0)
@@ -693,35 +698,34 @@ async def test_batch_keeps_its_place_in_flight_while_anything_but_the_canarys_ru
     line.models.replace(Rollout(good, load(folder(), version="9"), 50.0))
     line.pipeline._canary.stage._timed = lambda _, work: work()  # On a busy machine, the run itself could be slow.
     jobs = [delivered(sigmf_message(1, message_id=name), line.session) for name in names(8)]
-    await line.pipeline.run(jobs, BatchSlot(lambda: None, lambda: left.append(True)))
-    assert (len(line.settler.answered), left) == (8, [])
+    await line.pipeline.run(jobs, slot)
+    assert (len(line.settler.answered), slot.is_in_flight) == (8, True)
 
 
 async def test_only_computed_jobs_are_timed_and_count_as_work(line, good):
     """A rejected job takes no time of the model, and no job does while its reply is sent."""
-    runs, work = [], []
+    runs, slot = [], in_flight()
+    line.pipeline._on_run = lambda run: runs.append((run.jobs, slot.work, 0 < run.least_each_s < math.inf))
     line.models.replace(Rollout(good))
     messages = [sigmf_message(1, message_id=name) for name in names(2)] + [
         sigmf_message(1, message_id="bad", body=b"x")
     ]
-    slot = BatchSlot(lambda: None, lambda: None, set_work=work.append, record_run=runs.append)
     await line.pipeline.run([delivered(message, line.session) for message in messages], slot)
-    assert ([run.jobs for run in runs], work) == ([2], [2, 0])
-    assert 0 < 2 * runs[0].least_each_s < math.inf
+    assert (runs, slot.work) == ([(2, 2, True)], 0)
 
 
 async def test_production_is_answered_while_the_canary_still_computes_jobs_of_the_same_batch(line, good, folder):
     """The batch also gives up its place in flight, so that later batches need not wait either."""
-    slow, release, left = load(folder(), version="9"), threading.Event(), asyncio.Event()
+    slow, release, slot = load(folder(), version="9"), threading.Event(), in_flight()
     run = slow.model.session.run
     slow.model.session.run = lambda *arguments: release.wait(120) and run(*arguments)
     line.limit(canary_timeout_s=3600)
     line.models.replace(rollout := Rollout(good, slow, 50.0))
     jobs = [delivered(sigmf_message(1, message_id=name), line.session) for name in names(8)]
     of_production = {name for name in names(8) if rollout.choose(name) is good}
-    running = asyncio.create_task(line.pipeline.run(jobs, BatchSlot(lambda: None, left.set)))
+    running = asyncio.create_task(line.pipeline.run(jobs, slot))
     try:
-        await until(lambda: left.is_set() and line.settler.answered.keys() == of_production)
+        await until(lambda: not slot.is_in_flight and line.settler.answered.keys() == of_production)
     finally:
         release.set()
     await running

@@ -51,7 +51,7 @@ def test_commands_find_servers_started_by_the_up_command_of_an_old_release(folde
 def test_old_built_in_model_is_replaced_on_upgrade(folder, monkeypatch):
     """An outdated built-in model is recognised by its saved digest and replaced with the current one."""
     served = SimpleNamespace(version="1", digest=(folder / "data/builtin.digest").read_text())
-    monkeypatch.setattr(installation, "_production", lambda _: served)
+    monkeypatch.setattr(installation, "_rollout", lambda _: SimpleNamespace(primary=served, canary=None, shadow=None))
     monkeypatch.setattr(installation, "BUILTIN", RELEASED / "0dfad63/builtin.onnx")
     registry = Mock(register=Mock(return_value="2"))
     assert installation.serve_model(registry, None, folder / "data") == "1"

@@ -189,6 +189,15 @@ def rollbacks_in(view: RegistryView) -> list[Rollback]:
     return [rollback for record in aliased if (rollback := rollback_of(record.version, record.tags))]
 
 
+def served_rank(tags: Mapping[str, str]) -> int:
+    """Return a version's position in the history of production versions, as recorded in its tags.
+
+    A higher number is more recent. The result is 0 if the version never served or the tag is not a number.
+    """
+    text = str(tags.get(SERVED_TAG, ""))
+    return int(text) if text.isdecimal() else 0
+
+
 def version_before(view: RegistryView) -> VersionRecord | None:
     """Return the previous production version, or None if that version is unknown or has failed."""
     production = view.records.get(view.aliases.get(PRODUCTION, ""))

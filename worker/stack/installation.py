@@ -22,7 +22,7 @@ from heimdall.solver import BUILTIN
 from worker.amqp.release import priority_note
 from worker.config import Settings
 from worker.processes.count import processes_beside_servers
-from worker.rollout.plan import PRODUCTION, VersionRecord, plan_rollout
+from worker.rollout.plan import PREVIOUS_TAG, PRODUCTION, Rollout, VersionRecord, plan_rollout
 from worker.rollout.registry.client import Registry
 from worker.stack.broker import rabbitmq
 from worker.stack.errors import AlreadyRunning, LocalStackError
@@ -143,7 +143,7 @@ def running(
         stack = Stack(broker, store, data)
         say("opening the model registry …")
         with _opened_registry(stack, say) as registry:
-            version = serve_model(registry, model, data)
+            version = serve_model(registry, model, data, say)
             paused_by = registry.view().paused
         say("starting the worker, the gateway and the map …")
         installation = Installation(stack, _start_services(stack, folder / "logs", ports, exits), version, say)
@@ -172,32 +172,56 @@ def _opened_registry(stack: Stack, say: Callable[[str], object]) -> Iterator[Reg
     unfinished.unlink(missing_ok=True)
 
 
-def serve_model(registry: Registry, model: Path | None, data: Path) -> str:
+def serve_model(
+    registry: Registry, model: Path | None, data: Path, say: Callable[[str], object] = lambda _: None
+) -> str:
     """Ensure that a model is in production, and return the production version.
 
     If `model` is None, the current production version is kept. The built-in model is registered if there is no
-    production version, or if that version is the built-in model of another Heimdall release.
+    production version, or if that version is the built-in model of another Heimdall release and no trial is running.
     """
-    last_builtin = data / "builtin.digest"
-    production = _production(registry)
-    if model is None:
-        if production is not None and not (last_builtin.exists() and last_builtin.read_text() == production.digest):
-            return production.version
-        model = BUILTIN
-    digest = file_digest(model)
+    last_builtin, rollout = data / "builtin.digest", _rollout(registry)
+    production = rollout.primary if rollout else None
+    what = "this release's built-in model" if model is None else str(model)
+    if model is None and rollout is not None:
+        is_builtin = last_builtin.exists() and last_builtin.read_text() == rollout.primary.digest
+        if not is_builtin or rollout.primary.digest == file_digest(BUILTIN):
+            return rollout.primary.version
+        if tried := rollout.canary or rollout.shadow:
+            say(
+                f"note: version {rollout.primary.version}, an earlier built-in model, stays in production while version "
+                f"{tried.version} is on trial. If it still is at the first start after that, {what} replaces it."
+            )
+            return rollout.primary.version
+    model = model or BUILTIN
+    digest, contract = file_digest(model), contract_file(model)
+    # A contract may have changed, which the digest does not show.
+    if production is None or production.digest != digest or contract:
+        version = _replace(registry, production, model, contract)
+        if production is not None and production.digest != digest:
+            say(
+                f"note: {what} is now in production, as version {version}. To return to version {production.version}, "
+                "run `heimdall ctl rollback`."
+            )
+    else:
+        version = production.version
     if model == BUILTIN:
         last_builtin.write_text(digest)
-    if contract := contract_file(model):  # It may have changed, which the digest does not show.
+    return version
+
+
+def _replace(registry: Registry, production: VersionRecord | None, model: Path, contract: Path | None) -> str:
+    """Register a model as production, so that a rollback returns to the present version."""
+    if production is None:
         return registry.register(model, contract=contract, alias=PRODUCTION)
-    if production is not None and production.digest == digest:
-        return production.version
-    return registry.register(model, alias=PRODUCTION)
+    registry.note_served(production.version)
+    return registry.register(model, contract=contract, alias=PRODUCTION, tags={PREVIOUS_TAG: production.version})
 
 
-def _production(registry: Registry) -> VersionRecord | None:
+def _rollout(registry: Registry) -> Rollout[VersionRecord] | None:
     if registry.absent_file() is None:
         with suppress(ModelRejected):
-            return plan_rollout(registry.view()).primary
+            return plan_rollout(registry.view())
     return None
 
 

@@ -17,6 +17,7 @@ from heimdall.demo import TORINO_MODEL
 from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
 from tests.support.worlds import copied_registry
+from worker.commands.ctl.registry_changes import Rollouts
 from worker.rollout.registry.client import Registry
 from worker.stack import installation
 from worker.stack.errors import LocalStackError
@@ -145,6 +146,22 @@ def test_served_model_persists_and_the_builtin_model_is_upgraded(registry_file, 
     monkeypatch.setattr(installation, "BUILTIN", TORINO_MODEL)
     assert installation.serve_model(registry, None, tmp_path) == "3"
     assert registry.find(alias="production").digest == file_digest(TORINO_MODEL)
+
+
+def test_builtin_model_is_upgraded_only_after_a_trial_and_can_be_rolled_back(registry_file, tmp_path, monkeypatch):
+    """Each step is announced, and a restart does not undo the rollback."""
+    registry, said = Rollouts(copied_registry(registry_file, tmp_path), "heimdall"), []
+    assert installation.serve_model(registry, BUILTIN, tmp_path) == "2"
+    registry.canary("1", 10.0)
+    monkeypatch.setattr(installation, "BUILTIN", TORINO_MODEL)
+    assert installation.serve_model(registry, None, tmp_path, said.append) == "2"
+    registry.end("canary")
+    assert installation.serve_model(registry, None, tmp_path, said.append) == "3"
+    assert "version 1 is on trial" in said[0]
+    assert "built-in model is now in production, as version 3. To return to version 2" in said[1]
+    registry.rollback("operator", registry.rollback_choice("3"))
+    assert installation.serve_model(registry, None, tmp_path, said.append) == "2"
+    assert len(said) == 2
 
 
 def test_unrelated_contract_file_next_to_a_model_is_ignored(tmp_path):

@@ -23,6 +23,7 @@ from worker.rollout.plan import (
     SHADOW,
     WEIGHT_TAG,
     planned_parts,
+    served_rank,
 )
 from worker.rollout.registry.client import Registry
 
@@ -174,10 +175,6 @@ class Rollouts(UndoableRegistry):
             raise ModelRejected(f"no version has the alias `{PRODUCTION}`, so there is nothing to roll back")
         return Choice(self._ask(lambda: self._rollback_target(left, serving)), served=True, left=left)
 
-    def note_served(self, version: str) -> None:
-        """Record in the registry that the workers now run this model version in production."""
-        self._ask(lambda: self._note_served(version))
-
     def shadow(self, version: str) -> Change:
         """Make a version the shadow, which runs beside production without affecting replies."""
         return self._change(lambda: self._assign(SHADOW, version))
@@ -228,7 +225,7 @@ class Rollouts(UndoableRegistry):
             return str(serving)
         served = [version for version, tags in sound.items() if SERVED_TAG in tags and version != left]
         if served:
-            return max(served, key=lambda version: _rank(sound[version]))
+            return max(served, key=lambda version: served_rank(sound[version]))
         previous = str(self._version(left).tags.get(PREVIOUS_TAG))  # Earlier releases recorded only this tag.
         if previous in sound:
             return previous
@@ -255,13 +252,6 @@ class Rollouts(UndoableRegistry):
         messages = self._tag(model_version, FAILED_TAG, None)
         self._tag(model_version, ROLLBACK_TAG, None)
         return messages
-
-    def _note_served(self, version: str, *, again: bool = True) -> None:
-        model_version = self._version(version)
-        last = max((_rank(other.tags) for other in self._versions()), default=0)
-        if SERVED_TAG not in model_version.tags or (again and _rank(model_version.tags) < last):
-            # Not recorded for `undo`: that a version served stays true.
-            self._client().set_model_version_tag(self._name, version, SERVED_TAG, str(last + 1))
 
     @_changing
     def canary(self, version: str, weight: float, *, expect_change: bool = False) -> list[str]:
@@ -320,12 +310,3 @@ class Rollouts(UndoableRegistry):
             return []
         self._client().delete_registered_model_tag(self._name, PAUSED_TAG)
         return [f"the fleet is no longer paused (was: {paused})"]
-
-
-def _rank(tags: Any) -> int:
-    """Return a version's position in the history of production versions, as recorded in its tags.
-
-    A higher number is more recent. The result is 0 if the version never served or the tag is not a number.
-    """
-    text = str(tags.get(SERVED_TAG, ""))
-    return int(text) if text.isdecimal() else 0

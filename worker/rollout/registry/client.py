@@ -31,9 +31,11 @@ from worker.rollout.plan import (
     PREVIOUS_TAG,
     PRODUCTION,
     ROLLBACK_TAG,
+    SERVED_TAG,
     SHADOW,
     RegistryView,
     VersionRecord,
+    served_rank,
 )
 from worker.rollout.registry import database
 from worker.rollout.registry.mlflow_library import (
@@ -124,6 +126,10 @@ class Registry:
         record = Rollback(version=version, at=at, reason=_shortened(reason)).model_dump_json()
         self._ask(lambda: self._client().set_model_version_tag(self._name, version, ROLLBACK_TAG, record))
         self._ask(lambda: self._client().set_model_version_tag(self._name, version, FAILED_TAG, reason[:_MAX_TEXT]))
+
+    def note_served(self, version: str) -> None:
+        """Record in the registry that the workers now run this model version in production."""
+        self._ask(lambda: self._note_served(version))
 
     def try_tagging(self, version: str) -> None:
         """Check for permission to set tags, by rewriting a version's digest tag.
@@ -291,6 +297,13 @@ class Registry:
 
     def _versions(self) -> list[Any]:
         return list(all_pages(self._client().search_model_versions, f"name = '{self._name}'"))
+
+    def _note_served(self, version: str, *, again: bool = True) -> None:
+        tags = self._client().get_model_version(self._name, version).tags
+        last = max((served_rank(other.tags) for other in self._versions()), default=0)
+        if SERVED_TAG not in tags or (again and served_rank(tags) < last):
+            # Never undone: that a version served stays true.
+            self._client().set_model_version_tag(self._name, version, SERVED_TAG, str(last + 1))
 
     def _of_alias(self, alias: str) -> str:
         return str(self._client().get_model_version_by_alias(self._name, alias).version)

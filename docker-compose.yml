@@ -48,7 +48,7 @@ services:
 
   redis:
     <<: *hardened
-    image: redis:8.0-alpine
+    image: redis:8.8-alpine
     user: redis
     command:
       - redis-server
@@ -158,7 +158,8 @@ services:
     depends_on:
       mlflow: { condition: service_healthy }
 
-  # `docker compose run --rm demo-model`, before the first `up`: serve the trained demo model, not the built-in one.
+  # To serve the trained demo model instead of the built-in one, run this before the first `up`:
+  #   docker compose build worker && docker compose run --rm demo-model
   demo-model:
     <<: *worker
     pull_policy: never

@@ -29,7 +29,9 @@ from tests.support.manifests import ROOT, amount
 from tests.support.secured import settings_of
 from tests.support.services import NOBODY
 from worker.config import ENV_PREFIX, Settings, ignored_variables
+from worker.stack import store
 from worker.stack.broker import ALONE
+from worker.stack.conda import VERSIONS
 from worker.stack.rabbit_node import SOCKET_ARGUMENTS
 
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
@@ -74,6 +76,12 @@ def test_each_heimdall_image_is_built_by_exactly_one_service() -> None:
     assert len(built) == len(set(built))
     others = [service for service in SERVICES.values() if service["image"] in built and "build" not in service]
     assert {service["pull_policy"] for service in others} == {"never"}
+
+
+def test_redis_image_has_the_version_that_is_tested() -> None:
+    """That is the one which `heimdall up` and the fault scenarios download."""
+    assert SERVICES["redis"]["image"] == store.IMAGE == f"redis:{VERSIONS['redis-server'].rpartition('.')[0]}-alpine"
+    assert f"image: {store.IMAGE}\n" in (ROOT / "deploy/kubernetes/redis/redis.yaml").read_text()
 
 
 def test_broker_health_check_runs_as_the_rabbitmq_user() -> None:

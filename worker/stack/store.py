@@ -26,7 +26,7 @@ PROGRAM_VARIABLE = "HEIMDALL_TEST_REDIS_PROGRAM"
 """Variable that names the server program and its Debian package: `redis-server` by default, or `valkey-server`."""
 
 PACKAGE = "redis-server"
-IMAGE = "redis:8.0-alpine"
+IMAGE = "redis:8.8-alpine"
 START_TIMEOUT_S = 300.0
 STOP_TIMEOUT_S = 10.0
 PROBE_TIMEOUT_S = 2.0

@@ -21,7 +21,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: redis
-          image: redis:8.0-alpine
+          image: redis:8.8-alpine
           args:
             - --dir
             - /data

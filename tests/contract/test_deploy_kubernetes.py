@@ -384,14 +384,14 @@ def test_cluster_configuration_matches_the_single_broker_configuration() -> None
 def test_autoscaler_counts_unacknowledged_jobs(manifests: tuple[Manifest, ...]) -> None:
     """The KEDA autoscaler counts unacknowledged jobs as well as jobs that are waiting in the queue.
 
-    Its target number of jobs per worker is greater than a worker's prefetch count.
+    It reacts to the lightest overload of the fault scenarios, in which 5 jobs a second wait for their deadline of 2 s.
     """
     (trigger,) = only(manifests, "ScaledObject", "heimdall-worker")["spec"]["triggers"]
     assert trigger["metricType"] == "AverageValue", "KEDA 2.17.0 refuses `fallback` without it"
     metadata = trigger["metadata"]
     assert metadata["queueName"] in {queue["name"] for queue in DEFINITIONS["queues"]}
     assert (metadata["protocol"], metadata["excludeUnacknowledged"]) == ("http", "false")
-    assert int(metadata["value"]) > int(environment(manifests)["HEIMDALL_PREFETCH_COUNT"])
+    assert 1.1 * int(metadata["value"]) < 5 * 2, "Kubernetes tolerates a tenth above the target"
     (namespace,) = of_kind(manifests, "Namespace")
     assert urlsplit(metadata["host"]).hostname == f"rabbitmq.{namespace['metadata']['name']}.svc"
     assert of_kind(manifests, "TriggerAuthentication", trigger["authenticationRef"]["name"])

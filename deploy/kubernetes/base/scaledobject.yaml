@@ -31,7 +31,8 @@ spec:
         vhostName: /
         queueName: heimdall.inference
         mode: QueueLength
-        value: "256" # Twice HEIMDALL_PREFETCH_COUNT: as many jobs wait as a worker holds.
+        # A worker that keeps up holds a few jobs. An overloaded one may hold only 15, as jobs leave at their deadline.
+        value: "8"
         excludeUnacknowledged: "false"
       authenticationRef:
         name: heimdall-rabbitmq-monitor

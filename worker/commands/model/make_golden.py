@@ -86,6 +86,14 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
         all_reproduced &= _explain(
             meta, Golden.model_validate(vector), got, given=stated is not None, messages=messages
         )
+    if any(_has_negative_sigma(outputs, contract) for outputs in computed):
+        messages.print(
+            f"The output {contract.uncertainty.output} is negative, which a sigma or variance cannot be. It is probably "
+            "a logarithm: set uncertainty/kind to log_variance, or apply exp() in the model. Otherwise, the ellipses "
+            "will be wrong.",
+            style="yellow",
+            soft_wrap=True,
+        )
     if wanted.expected is None:
         messages.print(
             "The expected outputs were computed by this model, so they cannot reveal a mismatch with training. To "
@@ -95,6 +103,12 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
         )
     document["golden"] = [*(document.get("golden") or [] if wanted.add else []), *vectors]
     return document, all_reproduced
+
+
+def _has_negative_sigma(outputs: Mapping[str, list[Any]], contract: ModelContract) -> bool:
+    """Return whether the uncertainty output is negative where the contract expects a sigma or a variance."""
+    spreads = np.ravel(outputs[contract.uncertainty.output])[:2]  # A third value is a correlation or an angle.
+    return contract.uncertainty.kind not in {"log_variance", "cholesky"} and bool((spreads < 0).any())
 
 
 def _expected(file: Path | None, count: int, contract: ModelContract) -> list[dict[str, Any] | None]:

@@ -58,6 +58,9 @@ def examine(candidate: Candidate, max_batch: int, report: Report, begin: Callabl
         model = Model.of(read[0], session)
         begin("golden")
         check_golden(model, report)
+        if read[0].max_batch == 1:
+            found = "the contract's max_batch is 1, so jobs are not batched, but run one by one"
+            report.warn("batching", found, "export the model with a dynamic batch axis, and remove max_batch")
         _time(model, read[0].limited(max_batch), report, begin)
         begin("answers")
         check_answers(model, file, read[0].limited(max_batch), report)

@@ -257,7 +257,11 @@ def guess_position(outputs: list[Tensor]) -> Guess:
             "north]"
         ),
     }
-    return Guess(document, questions if chosen else questions | {"output": "which output is the position?"})
+    which = (
+        "which output is the position? It must hold both coordinates. If the network has a separate output for each, "
+        "join them into one output of the shape [batch, 2], as with torch.cat([lat, lon], dim=1), and export it again"
+    )
+    return Guess(document, questions if chosen else questions | {"output": which})
 
 
 def guess_uncertainty(outputs: list[Tensor], position: str | None) -> Guess:

@@ -34,6 +34,7 @@ from heimdall.errors import (
 )
 from heimdall.outcomes import Outcomes
 from heimdall.support.connection_advice import message_and_advice
+from heimdall.wire.control import OVERLOADED
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.problems import ErrorCode, Problem
 from heimdall.wire.urls import parse_url, split_urls
@@ -45,8 +46,8 @@ _CLOCK: Final = Part("clock")
 _SKEW_S: Final = 2.0
 _LONG_AGO_MS: Final = 1
 _NO_ANSWER: Final = (
-    "start a worker; `heimdall top` lists the running ones. If workers are running but the queue heimdall.unrouted "
-    "grows, the job queue has lost its binding: import deploy/rabbitmq/definitions.json"
+    "start a worker, or add workers if `heimdall top` shows that the running ones are overloaded. If the queue "
+    "heimdall.unrouted grows, the job queue has lost its binding: import deploy/rabbitmq/definitions.json"
 )
 _GRANT_EVENTS: Final = (
     "for `heimdall follow` and `heimdall map`, grant this user the permissions of `client`, as listed in "
@@ -147,7 +148,7 @@ def _judged(what: str, job: JobMessage, content_type: str | None, body: bytes, s
         read_reply(job.job_id, content_type, body, batch=False)
     except LocalizationError as error:
         if error.code is ErrorCode.EXPIRED:
-            yield _WORKER.well(what, "a worker answers")
+            yield overload_in(_WORKER, what, error.problem) or _WORKER.well(what, "a worker answers")
             yield from _clock(error.problem, sent_at, time.time())
         else:
             found = f"a worker answers the test job with {error.code}: {error.problem.detail}"
@@ -158,6 +159,12 @@ def _judged(what: str, job: JobMessage, content_type: str | None, body: bytes, s
         )
     else:
         yield _WORKER.note(what, "a worker located an expired job", "synchronise the clocks of both machines")
+
+
+def overload_in(part: Part, what: str, expired: Problem) -> Finding | None:
+    """Return a finding if the worker's answer to the test job says that it is overloaded."""
+    found = next((each.detail for each in expired.errors or () if each.detail.startswith(OVERLOADED)), None)
+    return None if found is None else part.note(what, f"a worker answers, but {found}", "add workers")
 
 
 def _clock(expired: Problem, sent_at: float, answered_at: float) -> Iterator[Finding]:

@@ -19,6 +19,8 @@ It is not a field of the command, because workers up to release 0.7.0 refuse unk
 """
 
 CommandId = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{1,128}$")]
+OVERLOADED: Final = "the workers are overloaded"
+"""How the description of an `Overload` begins. An `expired` error then has it among its details."""
 
 
 class _Command(BaseModel):
@@ -254,6 +256,18 @@ class Slowness(BaseModel):
         return f"it is slow. Its jobs take {self.delay_s:.2f} s{link}, and those of the others {self.others_s:.2f} s"
 
 
+class Overload(BaseModel):
+    """How many urgent jobs a worker has lately given up, or its gateways have refused."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    given_up: int = Field(description="Number of such jobs.")
+    within_s: float = Field(description="The period in which they were counted, seconds.")
+
+    def __str__(self) -> str:
+        return f"{OVERLOADED}, and {self.given_up} jobs were given up in the last {self.within_s:g} s"
+
+
 class CommandReply(BaseModel):
     """A worker's reply to a command."""
 
@@ -286,6 +300,7 @@ class CommandReply(BaseModel):
     rollbacks: list[Rollback] = Field(
         default_factory=list, description="Versions that have an alias, but were rolled back."
     )
+    overload: Overload | None = Field(None, description="Present while the worker gives up jobs.")
     slow: Slowness | None = Field(None, description="Present while the worker is much slower than the others.")
     figures: dict[str, VersionFigures] | None = Field(
         None,

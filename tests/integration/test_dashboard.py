@@ -178,6 +178,7 @@ def counted_values(seconds: float) -> dict[str, dict[str, float]]:
         "Swaps and rollbacks": {"swap failed": 0, "rollback canary": 0},
         "Fixes that contradict production's": {"version 2": 0},
         "Truth within the 95 % ellipse": {"version 1": NEAR / LOCATED, "version 1, no fix": 0},
+        "Given up": {"": 0},
         "Jobs scored and kept": {"truth: scored": located, "keep: kept": 0, "truth ignored: no_user_id": 0},
     }
 

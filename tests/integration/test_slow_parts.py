@@ -12,6 +12,7 @@ from typer.testing import CliRunner
 
 import heimdall
 from heimdall.amqp import watched
+from heimdall.doctor.checks import examine_client
 from heimdall.doctor.finding import Part, State
 from heimdall.doctor.round_trip import examine_round_trip
 from heimdall.steps import queue
@@ -24,6 +25,7 @@ from tests.support.station import PATIENCE_S, Station, publisher
 from tests.support.waiting import until
 from tests.unit.client.fakes import capture, fake_worker, result
 from worker.batch.executor import Executor
+from worker.commands.doctor.answers import examine_answers
 from worker.commands.top.cli import app as top
 from worker.operate import stragglers
 from worker.store.fleet import FleetBoard
@@ -243,6 +245,26 @@ async def test_gateway_names_the_caller_and_sets_a_deadline_only_on_request(amqp
     assert "deadline_ms" not in plain
     assert before_s + 49 < expiring["deadline_ms"] / 1000 < time.time() + 50
     assert plain["heimdall-caller"] == expiring["heimdall-caller"]
+
+
+async def test_top_and_both_doctors_name_an_overload(own_station):
+    """The worker still serves, so neither fails. A few jobs that are given up are not yet an overload."""
+
+    async def said():
+        shown = await asyncio.to_thread(CliRunner().invoke, top, ["--once", "--interval", "0.2", "--url", url])
+        findings = [finding async for finding in examine_client(url, None, PATIENCE_S) if finding.what == "answer"]
+        async with await aio_pika.connect(url) as connection:
+            findings.append(await examine_answers(connection, QUEUE))
+        assert shown.exit_code == 0
+        assert all(finding.state is not State.WRONG for finding in findings)
+        return [" ".join(shown.stdout.split()), *(f"{finding.found}: {finding.cure}" for finding in findings)]
+
+    url = own_station.amqp_url
+    async with running_service(own_station) as worker:
+        worker.service._metrics.gave_up(4)
+        assert not any("overloaded" in text for text in await said())
+        worker.service._metrics.gave_up(8)
+        assert all("jobs were given up in the last 30 s: add workers" in text for text in await said())
 
 
 async def test_workers_count_a_gateways_refusals_once(own_station):

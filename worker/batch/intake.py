@@ -43,7 +43,7 @@ class Intake:
             policy,
             self._run,
             on_crash=lambda error: log.error("batch.crashed", exc_info=error),
-            on_given_up=metrics.shed.inc,
+            on_given_up=metrics.gave_up,
         )
         self._metrics = metrics
         self._max_body_bytes = max_body_bytes

@@ -262,10 +262,10 @@ class Pipeline:
 
         A delivery is rejected if it failed at intake, has expired, or has crashed the worker too often.
         """
-        now_ms = time.time() * 1000
+        now_ms, overload = time.time() * 1000, self._metrics.lately_given_up.overload()
         rejections = []
         for delivery in batch.deliveries:
-            error = delivery.error or delivery.expiry(now_ms)
+            error = delivery.error or delivery.expiry(now_ms, overload)
             crashes = await self._settler.count_start(delivery) if error is None and delivery.suspect else 0
             if crashes >= _MAX_SOLO_CRASHES:
                 error = CrashesWorker(f"the worker process died {crashes} times while it worked on this job alone")

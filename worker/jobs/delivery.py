@@ -12,6 +12,7 @@ from pydantic import ValidationError
 from heimdall.jobs.records import record
 from heimdall.support.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
+from heimdall.wire.control import Overload
 from heimdall.wire.job import (
     CALLER_HEADER,
     JOB_HEADERS,
@@ -154,7 +155,7 @@ class Delivery:
             return self.max_body_bytes
         return len(self.dataset) * (_JSON_WEIGHT if self.content_type == JSON_CONTENT_TYPE else 1)
 
-    def expiry(self, now_ms: float) -> Expired | None:
+    def expiry(self, now_ms: float, overload: Overload | None = None) -> Expired | None:
         """Return an `Expired` error if the job's deadline has passed at Unix time `now_ms`, or else None."""
         deadline_ms = self.headers.deadline_ms
         if deadline_ms is None or now_ms <= deadline_ms:
@@ -164,7 +165,8 @@ class Delivery:
         if delivered_ms > deadline_ms:
             detail += _why_late(self.message.timestamp, deadline_ms, delivered_ms)
         clock = f"the worker's clock reads {format_datetime_ns(int(now_ms) * 1_000_000)}"
-        return Expired(detail, [ProblemError(detail=clock, pointer="deadline_ms", expected=int(now_ms))])
+        details = [ProblemError(detail=clock, pointer="deadline_ms", expected=int(now_ms))]
+        return Expired(detail, [*details, ProblemError(detail=str(overload))] if overload else details)
 
     def decompressed(self) -> tuple[bytes, JobError | None]:
         """Return the decompressed body and the job's error, if any. On error, the body is returned unchanged."""

@@ -246,6 +246,7 @@ class Control:
             state=self._operations.state(),
             named=self._operations.named(),
             rollbacks=self._operations.rollbacks(),
+            overload=self._metrics.lately_given_up.overload(),
             slow=self._slowness(),
             serving=[ServedVersion(**version.reference()) for version in (rollout.versions if rollout else ())],
         )

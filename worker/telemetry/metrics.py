@@ -21,6 +21,7 @@ from prometheus_client.metrics import MetricWrapperBase
 
 from heimdall.wire.problems import ErrorCode
 from heimdall.wire.result import Flag
+from worker.telemetry.overload import GivenUp
 
 # Prometheus interpolates within a bucket, so a quantile can be off by its width: about 25 % and 12 % with these steps.
 _STEPS: Final = (1, 1.25, 1.6, 2, 2.5, 3, 4, 5, 6.3, 8)
@@ -313,6 +314,7 @@ class Metrics:
         for attribute, described in vars(Metrics).items():
             if isinstance(described, _Described):
                 setattr(self, attribute, described.make(self.registry))
+        self.lately_given_up = GivenUp()
         self._begin()
 
     def _begin(self) -> None:
@@ -382,6 +384,11 @@ class Metrics:
         self.up_requests.inc()
         if redelivered:
             self.redeliveries.inc()
+
+    def gave_up(self, jobs: int) -> None:
+        """Record urgent jobs that were given up or refused because of overload."""
+        self.shed.inc(jobs)
+        self.lately_given_up.add(jobs)
 
     def waited(self, age_s: float, *, urgent: bool) -> None:
         """Record a job's time from publishing to delivery."""

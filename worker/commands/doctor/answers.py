@@ -1,6 +1,7 @@
 """Check that the workers which consume the job queue also answer jobs."""
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 from aio_pika.abc import AbstractConnection
@@ -9,9 +10,10 @@ from aiormq.exceptions import ChannelClosed
 
 from heimdall.amqp.connect import is_lost
 from heimdall.amqp.job_message import REPLY_TO
-from heimdall.doctor.checks import expired_job
+from heimdall.doctor.checks import expired_job, overload_in
 from heimdall.doctor.finding import Finding, Part
 from heimdall.errors import reason_of
+from heimdall.wire.problems import Problem
 from worker.amqp.connect import STEP_TIMEOUT_S
 
 WORKERS: Final = Part("workers")
@@ -36,11 +38,11 @@ async def examine_answers(connection: AbstractConnection, queue: str) -> Finding
 
 
 async def _ask(channel: AbstractChannel, queue: str) -> Finding | None:
-    answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    answered: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
-    async def on_reply(_: DeliveredMessage) -> None:
+    async def on_reply(reply: DeliveredMessage) -> None:
         if not answered.done():
-            answered.set_result(None)
+            answered.set_result(reply.body)
 
     state = await channel.queue_declare(queue, passive=True)
     if not state.consumer_count:
@@ -53,7 +55,7 @@ async def _ask(channel: AbstractChannel, queue: str) -> Finding | None:
     for _ in range(round(ANSWER_S / _LOOK_S)):
         await asyncio.wait({answered}, timeout=_LOOK_S)
         if answered.done():
-            return WORKERS.well(_WHAT, "a worker answers a test job")
+            return _judged(answered.result())
         before, state = state, await channel.queue_declare(queue, passive=True)
         has_shrunk |= 0 < (state.message_count or 0) < (before.message_count or 0)
     if has_shrunk:
@@ -63,3 +65,10 @@ async def _ask(channel: AbstractChannel, queue: str) -> Finding | None:
         )
         return WORKERS.note(_WHAT, found, "add workers if the queue does not drain")
     return WORKERS.wrong(_WHAT, f"workers consume {queue}, but none answered a test job within {ANSWER_S:g} s", _CURE)
+
+
+def _judged(reply: bytes) -> Finding:
+    with suppress(ValueError):  # A worker whose clock is far behind locates the job.
+        if overload := overload_in(WORKERS, _WHAT, Problem.model_validate_json(reply)):
+            return overload
+    return WORKERS.well(_WHAT, "a worker answers a test job")

@@ -16,7 +16,7 @@ from heimdall.amqp.channel import user_of, vhost_of
 from heimdall.amqp.connect import broker_errors, without_password
 from heimdall.amqp.control import REQUEST_S, Fleet, is_duplicate
 from heimdall.errors import reason_of
-from heimdall.wire.control import CommandReply, ReceiverFigures, Rollback, Slowness
+from heimdall.wire.control import CommandReply, Overload, ReceiverFigures, Rollback, Slowness
 from heimdall.wire.job import EXCHANGE, UNROUTED
 from worker.amqp.management import get, queue_details
 from worker.amqp.prefetch import MOST_CONSUMERS
@@ -76,6 +76,7 @@ class View:
         receivers: the health of each receiver, faulty ones first.
         slow: the workers that are much slower than the others. They are not among the problems, as they get few jobs.
         unanswered: how many worker processes consume the job queue, but did not reply in time.
+        overloaded: the workers that give up jobs. They are not among the problems either, as they serve.
     """
 
     queues: list[QueueFigures]
@@ -85,6 +86,7 @@ class View:
     receivers: Mapping[str, ReceiverFigures] = field(default_factory=dict)
     slow: Mapping[str, Slowness] = field(default_factory=dict)
     unanswered: int = 0
+    overloaded: Mapping[str, Overload] = field(default_factory=dict)
 
     def document(self) -> dict[str, Any]:
         """Return the snapshot as the JSON document that `--json` prints."""
@@ -107,6 +109,7 @@ class View:
             "receivers": [{"receiver": name, **health.model_dump()} for name, health in self.receivers.items()],
             "slow": [{"worker": name, **slowness.model_dump()} for name, slowness in self.slow.items()],
             "unanswered": self.unanswered,
+            "overloaded": [{"worker": name, **overload.model_dump()} for name, overload in self.overloaded.items()],
         }
 
 
@@ -157,11 +160,14 @@ class Sources:
             answered = await self._ask_workers(queues[0], problems)
         workers = _joined(answered, measured)
         slow = {name: reply.slow for name, reply in sorted(answered.items()) if reply.slow}
+        overloaded = {name: reply.overload for name, reply in sorted(answered.items()) if reply.overload}
         unanswered = _unanswered(queues[0], answered)
         if queues[0].consumers:
             processes = sum(map(bool, _consumers_by_process(queues[0], answered))) + unanswered
             queues[0] = replace(queues[0], consumers=min(queues[0].consumers, processes))
-        return View(queues, workers, problems, rollbacks_of(answered), merged(answered.values()), slow, unanswered)
+        return View(
+            queues, workers, problems, rollbacks_of(answered), merged(answered.values()), slow, unanswered, overloaded
+        )
 
     async def _look_at_queues(self, http: aiohttp.ClientSession, problems: list[str]) -> list[QueueFigures]:
         queues = [await self._declare(name) for name in self._queues]

@@ -30,6 +30,7 @@ def render(view: View, width: int | None = None) -> RenderableType:
     parts += _receivers(view.receivers)
     parts += [Text(str(rollback), "yellow") for rollback in view.rollbacks]  # Wrapped: the reason comes last.
     parts += [Text(f"{printable(name)}: {slowness}", "yellow") for name, slowness in view.slow.items()]
+    parts += [Text(f"{printable(name)}: {load}: add workers", "bold red") for name, load in view.overloaded.items()]
     if view.unanswered:
         late = f"{view.unanswered} of the job queue's consumers did not answer: a worker may be frozen or very slow"
         parts.append(Text(late, "yellow"))

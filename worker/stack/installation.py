@@ -189,8 +189,8 @@ def serve_model(
             return rollout.primary.version
         if tried := rollout.canary or rollout.shadow:
             say(
-                f"note: version {rollout.primary.version}, an earlier built-in model, stays in production while version "
-                f"{tried.version} is on trial. If it still is at the first start after that, {what} replaces it."
+                f"note: version {rollout.primary.version}, an earlier built-in model, stays in production while "
+                f"version {tried.version} is on trial. The first start after the trial replaces it with {what}."
             )
             return rollout.primary.version
     model = model or BUILTIN

@@ -81,9 +81,7 @@ class LazyCommands(typer.core.TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Import the command that is called."""
         if args[0] == "worker" and "worker" not in self._sources:
-            ctx.fail(
-                "No such command 'worker': start a worker with `heimdall-worker`, or the whole service with `heimdall up`"
-            )
+            ctx.fail("No such command 'worker': a worker is started with `heimdall-worker`")
         if args[0] not in self._sources:
             if not get_close_matches(args[0], self._sources, 1, _TYPO):  # Looking in the groups takes seconds.
                 self._refuse_misplaced(ctx, args[0])

@@ -88,9 +88,9 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
         )
     if any(_has_negative_sigma(outputs, contract) for outputs in computed):
         messages.print(
-            f"The output {contract.uncertainty.output} is negative, which a sigma or variance cannot be. It is probably "
-            "a logarithm: set uncertainty/kind to log_variance, or apply exp() in the model. Otherwise, the ellipses "
-            "will be wrong.",
+            f"The output {contract.uncertainty.output} is negative, which a sigma or variance cannot be. It is "
+            "probably a logarithm: apply exp() in the model, or set uncertainty/kind to log_variance if it is that of "
+            "the variance. Otherwise, the ellipses will be wrong.",
             style="yellow",
             soft_wrap=True,
         )

@@ -44,7 +44,7 @@ REFUSES_ALL: Final = "the broker refuses every job"
 ABANDONED: Final = "an upload was abandoned"
 """The reason recorded when the client itself ends a link, since AMQP cannot withdraw a message that is partly sent."""
 
-BLOCKED: Final = "RabbitMQ is short of memory or disk space, and is blocking all publishers"
+BLOCKED: Final = "RabbitMQ has a resource alarm: it is short of memory or disk space, and is blocking all publishers"
 _CUT_OFF: Final = "there is no resource alarm, so the broker's node may be overloaded, or cut off from its cluster"
 _ASKING_S: Final = 1.0
 """Seconds that a job may be held up by a question about a queue."""

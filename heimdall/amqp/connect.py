@@ -246,7 +246,7 @@ def why_failed(error: BaseException, url: URL) -> str:
 
 def without_password(url: URL) -> str:
     """Return a URL without its password, for display."""
-    return str(url.with_password(None).with_query(None))
+    return str((url.with_password(None) if url.host else url).with_query(None))  # A Unix socket has no host.
 
 
 def was_cancelled() -> bool:

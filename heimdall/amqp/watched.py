@@ -5,9 +5,9 @@ intervals, and then waits for unsent data to leave, which it never does. This mo
 
 aiormq's own watchdog is turned off, because it also drops a connection on which one upload takes several heartbeats.
 
-The module relies on three things that are not public interfaces: aio-pika passes
-`Connection.kwargs["transport_factory"]` on to aiormq, aiormq passes an `ssl_context_provider` to that factory, and it
-keeps its watchdog's limit in a private attribute.
+The module relies on things that are not public interfaces: aio-pika passes `Connection.kwargs["transport_factory"]` on
+to aiormq, and aiormq passes an `ssl_context_provider` to that factory. aiormq's watchdog limit, and its handler of
+Connection.Blocked, are private attributes.
 """
 
 import asyncio
@@ -39,6 +39,7 @@ _MISSED_HEARTBEATS: Final = 2
 _MIN_SILENCE_S: Final = _MISSED_HEARTBEATS * JOBS_HEARTBEAT_S
 _TICK_S: Final = 1.0
 _LIBRARY_LIMIT: Final = "_Connection__heartbeat_grace_timeout"
+_LIBRARY_ON_BLOCKED: Final = "_Connection__handle_connection_blocked"
 _NEVER_S: Final = 86_400.0
 
 MakeReader = Callable[..., asyncio.StreamReader]
@@ -79,6 +80,24 @@ class WatchedConnection(aio_pika.Connection):
             self._stream.watch(max(_MIN_SILENCE_S, _MISSED_HEARTBEATS * int(heartbeat)))
             assert self.transport is not None
             setattr(self.transport.connection, _LIBRARY_LIMIT, _NEVER_S)
+
+    def next_alarm(self) -> asyncio.Future[str]:
+        """Return a future of the broker's reason for blocking this connection, such as `low on disk`.
+
+        During a resource alarm, the broker blocks a connection as soon as it publishes.
+        """
+        assert self.transport is not None
+        alarm: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        library = self.transport.connection
+        handle = getattr(library, _LIBRARY_ON_BLOCKED)
+
+        async def on_blocked(frame: Any) -> None:
+            if not alarm.done():
+                alarm.set_result(frame.reason)
+            await handle(frame)
+
+        setattr(library, _LIBRARY_ON_BLOCKED, on_blocked)
+        return alarm
 
     def unsent_bytes(self) -> int:
         """Return the number of bytes that were written, but have not reached the peer."""

@@ -13,12 +13,16 @@ from heimdall.commands.common.exits import ExitCode, command_app, reporting_erro
 from heimdall.commands.common.messages import silence_amqp, stderr, stdout
 from heimdall.commands.common.parameters import DEFAULT_URL, ROUTING_KEY_HELP, URL_HELP, check_http, option
 from heimdall.doctor.checks import examine_client
-from heimdall.doctor.finding import Finding, Findings
+from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.doctor.time_limit import within
 from heimdall.doctor.view import document, is_wrong, line, summary
 from heimdall.errors import CaptureError
 from heimdall.support.shadowing import why_hidden
 from heimdall.wire.job import ROUTING_KEY
 
+_STEPS_PER_CHECK: Final = 3
+_CHECK_MARGIN_S: Final = 15.0
+"""A client's check may take `--timeout` to connect, to reconnect and to ask, and this long for the rest."""
 _EXAMINATIONS: Final = "heimdall.doctor"
 _WORKER: Final = "worker"
 
@@ -95,7 +99,8 @@ def doctor(  # noqa: PLR0913 - a command's options
     silence_amqp()
     with reporting_errors(stderr()):
         if client:
-            examination = examine_client(url, redis_url, timeout, routing_key)
+            checks = examine_client(url, redis_url, timeout, routing_key)
+            examination = within(_STEPS_PER_CHECK * timeout + _CHECK_MARGIN_S, Part("client"), checks)
         else:
             examination = _of_worker(operator_url, only or [], management_url)
         findings = asyncio.run(_collect(examination, (lambda _: None) if json else _print))

@@ -13,6 +13,7 @@ from typing import Final
 
 import numpy as np
 
+from heimdall.amqp.alarm import ALARM_CURE
 from heimdall.amqp.channel import BLOCKED, nodes_of
 from heimdall.amqp.connect import as_it_is, broker_errors, connect, open_connection
 from heimdall.amqp.job_message import JobMessage, make_job
@@ -226,7 +227,7 @@ def _publish_remedy(error: PublishRefused | BrokerUnreachable | LocalizationTime
         return _connection_remedy(error)
     if isinstance(error, LocalizationTimeout):
         if BLOCKED in str(error):
-            return "free memory or disk space on the broker; `rabbitmq-diagnostics alarms` shows which is short"
+            return ALARM_CURE
         return "check with `rabbitmq-diagnostics cluster_status` that this node can reach the others"
     if error.retriable:
         return (

@@ -16,6 +16,7 @@ from aiormq.exceptions import (
 from heimdall.amqp.connect import is_lost
 from heimdall.amqp.control import ROLL_CALL_S, open_fleet
 from heimdall.doctor import passwords
+from heimdall.doctor.alarm import examine_alarm
 from heimdall.doctor.checks import examine_nodes
 from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.doctor.round_trip import examine_broker_round_trip
@@ -85,6 +86,10 @@ async def examine_broker(settings: Settings, management_url: str | None = None) 
     try:
         yield _release(connection, settings)
         yield await examine_broker_round_trip(BROKER, connection, STEP_TIMEOUT_S)
+        if alarm := await examine_alarm(BROKER, connection, STEP_TIMEOUT_S):
+            yield alarm
+            yield BROKER.skipped("exchanges, queues and rights", "nothing can be published")
+            return
         async for finding in _permissions(connection, topology_of(settings), settings.instance):
             yield finding
         if answers := await examine_answers(connection, settings.queue):

@@ -1,14 +1,15 @@
 """Run the checks of all components."""
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 import structlog
 from pydantic import ValidationError
 
-from heimdall.doctor.finding import Findings
+from heimdall.doctor.finding import Findings, Part
+from heimdall.doctor.time_limit import within
 from heimdall.errors import CaptureError
 from worker.commands.doctor.broker import examine_broker, examine_name
 from worker.commands.doctor.host import examine_claims, examine_host
@@ -17,6 +18,9 @@ from worker.commands.doctor.models import examine_models
 from worker.commands.doctor.shared_store import examine_shared_store
 from worker.commands.doctor.store import examine_store
 from worker.config import ENV_PREFIX, Settings, refusals
+
+_CHECK_S: Final = 60.0
+"""Time limit of one check, beyond the limits that the settings give it. The slowest waits 25 s for a worker."""
 
 
 def examine(operator_url: str | None, only: Sequence[str], management_url: str | None = None) -> Findings:
@@ -38,10 +42,9 @@ def examine(operator_url: str | None, only: Sequence[str], management_url: str |
     if unknown := sorted(set(only) - parts.keys()):
         raise CaptureError(f"--only {unknown[0]}: unknown component; choose from {', '.join(parts)}")
     chosen = {name: part for name, part in parts.items() if name in (only or parts)}
-    needs_both = (
-        [lambda: examine_shared_store(settings, operator_url)] if {"rabbitmq", "redis"} <= chosen.keys() else []
-    )
-    return _examined([*chosen.values(), *needs_both])
+    if {"rabbitmq", "redis"} <= chosen.keys():
+        chosen["shared Redis"] = lambda: examine_shared_store(settings, operator_url)
+    return _examined(chosen, settings)
 
 
 def _parts(
@@ -59,10 +62,14 @@ def _parts(
     }
 
 
-async def _examined(parts: Sequence[Callable[[], Findings]]) -> Findings:
+async def _examined(parts: Mapping[str, Callable[[], Findings]], settings: Settings) -> Findings:
+    own_limits_s = {
+        "models": settings.registry_timeout_s + settings.download_timeout_s + settings.proof_timeout_s,
+        "claims": settings.claim_timeout_s,
+    }
     with _silence():
-        for part in parts:
-            async for finding in part():
+        for name, part in parts.items():
+            async for finding in within(_CHECK_S + own_limits_s.get(name, 0.0), Part(name), part()):
                 yield finding
 
 

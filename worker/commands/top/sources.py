@@ -12,6 +12,7 @@ from aio_pika.exceptions import ChannelNotFoundEntity
 from aiormq.exceptions import ChannelAccessRefused
 from yarl import URL
 
+from heimdall.amqp.alarm import AlarmWatch
 from heimdall.amqp.channel import user_of, vhost_of
 from heimdall.amqp.connect import broker_errors, without_password
 from heimdall.amqp.control import REQUEST_S, Fleet, is_duplicate
@@ -133,6 +134,7 @@ class Sources:
         worker_urls: Sequence[str],
     ) -> None:
         self._connection = connection
+        self._alarms = AlarmWatch(connection)
         self._vhost = vhost_of(url)
         self._user = user_of(url)
         self._queues = (queue, DEAD, UNROUTED)
@@ -149,7 +151,7 @@ class Sources:
         """Read all sources. Rates are relative to the previous call; the first call has none.
 
         Raises:
-            BrokerUnreachable: the connection was lost.
+            BrokerUnreachable: the connection was lost, or a resource alarm has blocked it.
         """
         problems: list[str] = []
         with broker_errors("the connection was lost"):
@@ -157,7 +159,7 @@ class Sources:
                 queues, measured = await asyncio.gather(
                     self._look_at_queues(http, problems), self._measure(http, problems)
                 )
-            answered = await self._ask_workers(queues[0], problems)
+            answered = await self._alarms.unless_blocked(self._ask_workers(queues[0], problems))
         workers = _joined(answered, measured)
         slow = {name: reply.slow for name, reply in sorted(answered.items()) if reply.slow}
         overloaded = {name: reply.overload for name, reply in sorted(answered.items()) if reply.overload}

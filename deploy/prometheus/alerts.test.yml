@@ -277,6 +277,28 @@ tests:
             exp_annotations:
               summary: Jobs with the priority urgent take more than 0.5 s (95th percentile) on w:8080.
               runbook: docs/runbook.md#heimdallslow
+  - name: HeimdallBrokerAlarm
+    interval: 1m
+    input_series:
+      - series: 'rabbitmq_alarms_free_disk_space_watermark{instance="a:15692"}'
+        values: 0x10 1x10
+      - series: 'rabbitmq_alarms_memory_used_watermark{instance="a:15692"}'
+        values: 0x20
+      - series: 'rabbitmq_alarms_memory_used_watermark{instance="b:15692"}'
+        values: 0x10 1x10
+    alert_rule_test:
+      - { eval_time: 10m, alertname: HeimdallBrokerAlarm, exp_alerts: [] }
+      - eval_time: 14m
+        alertname: HeimdallBrokerAlarm
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: "a:15692", resource: disk }
+            exp_annotations:
+              summary: RabbitMQ at a:15692 has a disk alarm, and blocks all jobs and replies.
+              runbook: docs/runbook.md#heimdallbrokeralarm
+          - exp_labels: { severity: critical, instance: "b:15692", resource: memory }
+            exp_annotations:
+              summary: RabbitMQ at b:15692 has a memory alarm, and blocks all jobs and replies.
+              runbook: docs/runbook.md#heimdallbrokeralarm
   - name: HeimdallWorkerSlow
     interval: 15s
     input_series:
@@ -324,7 +346,7 @@ tests:
         values: 0x40 500x60
     alert_rule_test:
       - { eval_time: 8m, alertname: HeimdallOverloaded, exp_alerts: [] }
-      - eval_time: 15m
+      - eval_time: 16m
         alertname: HeimdallOverloaded
         exp_alerts:
           - exp_labels: { severity: critical, queue: heimdall.inference }
@@ -456,10 +478,10 @@ tests:
     interval: 15s
     input_series:
       - series: 'heimdall_stalled{instance="w:8080"}' # One short stall, then one that reconnects interrupt.
-        values: 0x10 1 0x28 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0
+        values: 0x11 1 0x26 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0
     alert_rule_test:
-      - { eval_time: 4m, alertname: HeimdallWorkerStalled, exp_alerts: [] }
-      - eval_time: 13m
+      - { eval_time: 6m, alertname: HeimdallWorkerStalled, exp_alerts: [] }
+      - eval_time: 14m
         alertname: HeimdallWorkerStalled
         exp_alerts:
           - exp_labels: { severity: critical, instance: "w:8080" }
@@ -796,14 +818,14 @@ tests:
     alert_rule_test:
       - { eval_time: 11m, alertname: HeimdallReceiverVanished, exp_alerts: [] }
       - { eval_time: 5m, alertname: HeimdallReceiverFaulty, exp_alerts: [] }
-      - eval_time: 12m
+      - eval_time: 13m
         alertname: HeimdallReceiverVanished
         exp_alerts:
           - exp_labels: { severity: warning, receiver: Fiano }
             exp_annotations:
               summary: "The receiver Fiano no longer appears in jobs."
               runbook: docs/runbook.md#heimdallreceivervanished
-      - eval_time: 12m
+      - eval_time: 13m
         alertname: HeimdallReceiverFaulty
         exp_alerts:
           - exp_labels: { severity: warning, receiver: Venaria, kind: level }

@@ -1,3 +1,4 @@
+# Every rate's window holds two samples at Prometheus's default scrape interval of one minute.
 groups:
   - name: heimdall
     rules:
@@ -48,6 +49,15 @@ groups:
         annotations:
           summary: "Prometheus has no metrics for the queue {{ $labels.queue }}, so no queue alert can fire."
           runbook: docs/runbook.md#heimdallnoqueuemetrics
+      - alert: HeimdallBrokerAlarm
+        expr: >-
+          label_replace(max by (instance) (rabbitmq_alarms_free_disk_space_watermark) == 1, "resource", "disk", "", "")
+          or label_replace(max by (instance) (rabbitmq_alarms_memory_used_watermark) == 1, "resource", "memory", "", "")
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "RabbitMQ at {{ $labels.instance }} has a {{ $labels.resource }} alarm, and blocks all jobs and replies."
+          runbook: docs/runbook.md#heimdallbrokeralarm
       - alert: HeimdallUnrouted
         expr: sum(rabbitmq_detailed_queue_messages{queue="heimdall.unrouted"}) > 0
         for: 1m
@@ -112,13 +122,13 @@ groups:
       - alert: HeimdallOverloaded
         # Jobs expire in a worker, or already in the queue. Without a backlog, the latter only shows a wrong clock.
         expr: >-
-          sum by (queue) (rate(heimdall_shed_jobs_total[1m]) * on (instance) group_left (queue) heimdall:worker:info)
-          / sum by (queue) (rate(heimdall_deliveries_total[1m]) * on (instance) group_left (queue) heimdall:worker:info) > 0.01
+          sum by (queue) (rate(heimdall_shed_jobs_total[2m]) * on (instance) group_left (queue) heimdall:worker:info)
+          / sum by (queue) (rate(heimdall_deliveries_total[2m]) * on (instance) group_left (queue) heimdall:worker:info) > 0.01
           or
-          sum by (queue) (rate(heimdall_errors_total{code="expired"}[1m]) * on (instance) group_left (queue) heimdall:worker:info)
-          / sum by (queue) (rate(heimdall_deliveries_total[1m]) * on (instance) group_left (queue) heimdall:worker:info) > 0.01
+          sum by (queue) (rate(heimdall_errors_total{code="expired"}[2m]) * on (instance) group_left (queue) heimdall:worker:info)
+          / sum by (queue) (rate(heimdall_deliveries_total[2m]) * on (instance) group_left (queue) heimdall:worker:info) > 0.01
           and on (queue) rabbitmq_detailed_queue_messages_ready > 0
-        for: 2m
+        for: 3m
         labels: { severity: critical }
         annotations:
           summary: "The workers of {{ $labels.queue }} give up over 1 % of the jobs, because they cannot answer in time. Add workers."
@@ -174,8 +184,8 @@ groups:
           runbook: docs/runbook.md#heimdallworkerdoesnotconsume
       - alert: HeimdallWorkerStalled
         # A stalled worker reconnects from time to time, which interrupts the gauge.
-        expr: max by (instance) (max_over_time(heimdall_stalled[1m])) > 0
-        for: 90s
+        expr: max by (instance) (max_over_time(heimdall_stalled[2m])) > 0
+        for: 150s
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} holds jobs, but makes no progress on them."

@@ -14,3 +14,8 @@ scrape_configs:
       family: [queue_coarse_metrics, queue_metrics]
     static_configs:
       - targets: ["rabbitmq:15692"]
+  - job_name: rabbitmq-alarms # They are only on the default path.
+    static_configs:
+      - targets: ["rabbitmq:15692"]
+    metric_relabel_configs:
+      - { source_labels: [__name__], regex: "rabbitmq_alarms_.*", action: keep }

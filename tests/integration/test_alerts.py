@@ -38,6 +38,45 @@ def test_each_alert_fires_at_the_expected_time_and_not_earlier() -> None:
     assert expectations(fires=False) == names
 
 
+def expanded(values: str) -> list[float | str]:
+    """Expand promtool's notation, such as `0+60x20`, to single samples."""
+    samples: list[float | str] = []
+    for term in values.split():
+        if found := re.fullmatch(r"(_|-?[\d.e]+?)([+-][\d.e]+)?x(\d+)", term):
+            start, step, count = found[1], float(found[2] or 0), int(found[3])
+            samples += ["_"] * count if start == "_" else [float(start) + step * n for n in range(count + 1)]
+        else:
+            samples.append(term if term in {"_", "stale"} else float(term))
+    return samples
+
+
+def rescraped(test: dict[str, Any], interval_s: int) -> dict[str, Any]:
+    """Return a rule test as Prometheus would see it at another scrape interval. Counters rise evenly."""
+    given_s = int(test["interval"][:-1]) * {"s": 1, "m": 60}[test["interval"][-1]]
+    inputs = []
+    for series in test.get("input_series") or ():
+        samples, values = expanded(series["values"]), []
+        is_counter = series["series"].partition("{")[0].endswith(("_total", "_bucket", "_count"))
+        for at_s in range(0, given_s * (len(samples) - 1) + 1, interval_s):
+            index, rest_s = divmod(at_s, given_s)
+            value, following = samples[index], samples[min(index + 1, len(samples) - 1)]
+            if is_counter and isinstance(value, float) and isinstance(following, float) and following > value:
+                value += (following - value) * rest_s / given_s
+            values.append(value)
+        inputs.append(series | {"values": " ".join(map(str, values))})
+    return test | {"interval": f"{interval_s}s", "input_series": inputs}
+
+
+@pytest.mark.parametrize("interval_s", [15, 60])
+def test_each_alert_works_at_the_common_scrape_intervals(interval_s: int, tmp_path: Path) -> None:
+    """Rules are evaluated between the scrapes, as they are in practice. A window may then hold one sample fewer."""
+    as_text = yaml.load((FOLDER / "alerts.test.yml").read_text(), yaml.BaseLoader)  # Otherwise `0x60` is 96.
+    tests = [rescraped(test, interval_s) for test in as_text["tests"]]
+    document = {"rule_files": [str(FOLDER / "alerts.yml")], "evaluation_interval": "59s", "tests": tests}
+    (tmp_path / "alerts.test.yml").write_text(yaml.safe_dump(document))
+    assert "SUCCESS" in promtool(["test", "rules", "alerts.test.yml"], tmp_path)
+
+
 def test_rule_tests_fail_when_a_rule_is_broken(tmp_path: Path) -> None:
     """Misspelling a metric in an alert rule makes promtool's rule tests fail."""
     rules = (FOLDER / "alerts.yml").read_text().replace("heimdall_consuming", "heimdall_consumes")

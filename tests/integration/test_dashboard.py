@@ -83,6 +83,7 @@ def server(world: Station, measured_broker: tuple[BrokerServer, int]) -> Iterato
     places = {
         "heimdall-worker": f"127.0.0.1:{urlsplit(world.workers[0].http_url).port}",
         "rabbitmq": f"127.0.0.1:{measured_broker[1]}",
+        "rabbitmq-alarms": f"127.0.0.1:{measured_broker[1]}",
     }
     jobs = [
         {key: value for key, value in job.items() if not key.endswith("_configs")}

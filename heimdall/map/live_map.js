@@ -16,6 +16,9 @@ const FILLED = { weight: 1.5, opacity: 0.9, fillOpacity: 0.1 };
 const FAINT = { weight: 1, opacity: 0.25, fillOpacity: 0 };
 const SELECTED = { weight: 3, opacity: 0.9, fillOpacity: 0.1 };
 
+// Fixes without a session are kept apart by their publisher, so their rows need its name.
+const nameOf = (session) => session.name || (session.publisher ? `(no session) of ${session.publisher}` : "(no session)");
+
 export default {
   template: `
     <div class="map-overlay">
@@ -203,6 +206,7 @@ export default {
     listen(map) {
       map.on("dragstart", () => this.keepView());
       map.getContainer().addEventListener("wheel", () => this.keepView(), { passive: true });
+      map.on("moveend", () => this.thinReceiverNames());
       map.on("popupclose", () => this.unselect());
       map.on("click", (event) => {
         const fix = this.own.layer.nearest(event.containerPoint);
@@ -253,7 +257,7 @@ export default {
       const now_s = performance.now() / 1000;
       const rows = [...this.drawn()].map(([id, session]) => ({
         id,
-        name: session.name || "(no session)",
+        name: nameOf(session),
         publisher: session.publisher,
         colour: session.colour,
         fixes: session.fixes.length,
@@ -278,7 +282,7 @@ export default {
     shownOf(id, session) {
       if (this.hidden.includes(id)) return [];
       const wanted = this.filter.trim().toLowerCase();
-      if (wanted && !(session.name || "(no session)").toLowerCase().includes(wanted)) return [];
+      if (wanted && !nameOf(session).toLowerCase().includes(wanted)) return [];
       return this.until_s === null ? session.fixes : session.fixes.slice(0, this.own.fixes.upTo(session.fixes, this.until_s));
     },
 
@@ -442,7 +446,20 @@ export default {
         marker.bindTooltip(label, { permanent: places.length <= 40, direction: "right", offset: [6, 0], className: "receiver-name" });
         return marker.addTo(this.own.map);
       });
+      this.thinReceiverNames();
       this.own.world.drawPlaces();
+    },
+
+    // Hide each name that would print over an earlier one. The marker's own title still gives it.
+    thinReceiverNames() {
+      const labels = this.own.receivers.map((marker) => marker.getTooltip().getElement()).filter((label) => label?.isConnected);
+      const boxes = labels.map((label) => label.getBoundingClientRect());
+      const shown = [];
+      for (const [index, box] of boxes.entries()) {
+        const covers = shown.some((other) => box.left < other.right && other.left < box.right && box.top < other.bottom && other.top < box.bottom);
+        labels[index].style.visibility = covers ? "hidden" : "";
+        if (!covers) shown.push(box);
+      }
     },
 
     // --- Time -------------------------------------------------------------------------------------------------------

@@ -28,6 +28,9 @@ _LAND_FROM_M: Final = 30_000.0
 _TOWNS_FROM_M: Final = 8000.0
 """Minimum map width for drawing towns, which are accurate to about 1 km. Narrower maps just name the nearest."""
 _PLACES: Final = 10
+_MOST_NAMED_CURVES: Final = 6
+_FEW_CURVES: Final = 3
+"""Of more curves than four receivers give, only so many get a label. The others show their name as a tooltip."""
 _LETTER: Final = (7.5, 15.0)
 """Average width and height of a letter, in pixels."""
 _LONGEST_LABEL: Final = 26
@@ -144,8 +147,8 @@ class SvgMap:
             self._spare_labels.append(_text(x + 9, y + 4, _shortened(name), f"{kind} spare", at=(x, y)))
 
     def svg(self, description: str) -> str:
-        """Label the curves and the largest towns that fit, and return the finished SVG element."""
-        for points, name, kind in self._curves:
+        """Label a few curves and the largest towns that fit, and return the finished SVG element."""
+        for points, name, kind in self._curves[: None if len(self._curves) <= _MOST_NAMED_CURVES else _FEW_CURVES]:
             # Curves are farthest apart at the edge.
             for point in sorted(points, key=lambda point: -abs(point - complex(*_SIZE) / 2)):
                 if self._label(point.real, point.imag, name, f"{kind} name"):

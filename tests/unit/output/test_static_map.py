@@ -12,6 +12,7 @@ import pytest
 from heimdall import Track
 from heimdall.output.entries import Found
 from heimdall.output.page import document
+from heimdall.output.page.svg_map import SvgMap
 from heimdall.output.static_map import write_map
 from heimdall.wire.problems import ErrorCode
 from tests.support.answers import EUROPE, FIJI, MARKUP, second_position, timed
@@ -159,6 +160,18 @@ def test_close_up_map_is_labelled_with_the_nearest_town(tmp_path: Path, at, bene
     assert [element["class"] for element in page.elements if element["tag"] == "svg"][1] == f"map on-{beneath}"
     assert f"|{words}|" in page.text
     assert any(f"mlat={at[0]:.6f}&mlon={at[1]:.6f}" in element.get("href", "") for element in page.elements)
+
+
+def test_only_a_few_of_many_hyperbolas_are_labelled() -> None:
+    """Thirteen labels would bury the fix. Each curve keeps its name as a tooltip."""
+    drawing = SvgMap([(45.0, 7.0), (45.5, 7.5)], 0.0)
+    for index in range(13):
+        at = 45.0 + index / 26
+        drawing.contour(
+            lambda latitudes, _, at=at: latitudes - at, "hyperbola", f"pair {index}", cells=8, focus=(45, 7)
+        )
+    svg = drawing.svg("")
+    assert (svg.count('class="hyperbola name"'), svg.count("<title>pair ")) == (3, 13)
 
 
 def test_each_hyperbola_is_labelled_in_both_maps(tmp_path: Path) -> None:

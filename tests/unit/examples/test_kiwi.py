@@ -3,6 +3,7 @@
 import pytest
 
 import heimdall
+from docs import measured
 from examples.kiwi import TRANSMITTER
 from examples.kiwi.__main__ import RECORDINGS, WINDOWS, load, locate, main
 from heimdall.simulation import accuracy
@@ -11,9 +12,10 @@ from tests.support.real_data import real_data
 
 
 def test_the_built_in_model_locates_dcf77():
-    """With default options the fix is within 2 km, and all windows give similar ellipses that contain DCF77."""
+    """With default options the fix has the README's error, and all windows give similar ellipses around DCF77."""
     results = list(locate(real_data(RECORDINGS)).values())
     assert accuracy.error_m(results[0], TRANSMITTER) < 2_000
+    assert round(accuracy.error_m(results[0], TRANSMITTER) / 1000, 1) == measured.read()["accuracy"]["dcf77_km"]
     assert all(accuracy.covers(result, TRANSMITTER, 0.95) for result in results)
     axes_m = [result.ellipse.semi_major_m for result in results[1:]]
     assert max(axes_m) < 1.5 * min(axes_m)

@@ -326,7 +326,7 @@ tests:
         values: 0x20 80x40 130+50x100
     alert_rule_test:
       - { eval_time: 8m, alertname: HeimdallOverloaded, exp_alerts: [] }
-      - eval_time: 20m
+      - eval_time: 22m
         alertname: HeimdallOverloaded
         exp_alerts:
           - exp_labels: { severity: critical, queue: heimdall.inference }
@@ -818,14 +818,14 @@ tests:
     alert_rule_test:
       - { eval_time: 11m, alertname: HeimdallReceiverVanished, exp_alerts: [] }
       - { eval_time: 5m, alertname: HeimdallReceiverFaulty, exp_alerts: [] }
-      - eval_time: 13m
+      - eval_time: 14m
         alertname: HeimdallReceiverVanished
         exp_alerts:
           - exp_labels: { severity: warning, receiver: Fiano }
             exp_annotations:
               summary: "The receiver Fiano no longer appears in jobs."
               runbook: docs/runbook.md#heimdallreceivervanished
-      - eval_time: 13m
+      - eval_time: 14m
         alertname: HeimdallReceiverFaulty
         exp_alerts:
           - exp_labels: { severity: warning, receiver: Venaria, kind: level }

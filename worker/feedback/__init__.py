@@ -1,1 +1,1 @@
-"""Feedback from finished jobs: measure model accuracy against ground truth, and save inputs for retraining."""
+"""Feedback from finished jobs: accuracy on beacons, candidates' trials, receiver health, and inputs for retraining."""

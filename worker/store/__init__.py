@@ -1,1 +1,1 @@
-"""Redis: stored outcomes and cached model outputs."""
+"""Redis: stored outcomes and their quotas, cached model outputs, trial records, and the fleet's figures."""

@@ -136,12 +136,15 @@ async def test_promote_says_what_is_held_against_a_shadow_and_promotes_it(own_st
     assert "production is version 3" in said
 
 
-async def test_the_builtin_model_passes_as_a_canary_of_the_example_network(own_station):
+async def test_the_builtin_model_passes_on_beacons_as_a_canary_of_the_example_network(own_station):
     """Its fixes are a hundred times more accurate, and so differ from production's by production's whole error."""
     operator = Operator(own_station, NETWORK, BUILTIN)
     assert "contradicts" not in await operator.run("ctl canary 3 --weight 50 --timeout 600")
     await operator.run("model judge 3", 4)
     await operator.locate(300)
     await operator.reached("compared_count", SAMPLES)
+    assert await operator.objections() == {"ellipses": "unknown"}
+    await operator.locate(120, beacons=True)
+    await operator.reached("truth_count", 120)
     assert await operator.objections() == {}
     assert "is the production version" in await operator.run("model judge 2", 2)

@@ -69,11 +69,6 @@ IMPLIED_COVERAGE: Final = 0.8
 
 A version below it may be better or worse than production, and only beacons can tell which.
 """
-_OTHER_CLASS: Final = 0.1
-"""Ellipses below this share of production's width belong to another class of method, such as timing instead of power.
-
-Agreement implies nothing about them. Such a version passes if its fixes lie where production expects the transmitters.
-"""
 
 
 class Point(NamedTuple):
@@ -225,8 +220,6 @@ def _agreement(comparison: ComparisonFigures | None) -> Iterator[Point]:
         if is_too_narrow
         else f"; the limit is {WIDER:g}"
     )
-    if width < _OTHER_CLASS and not is_too_narrow:
-        remark = "; only beacons can confirm ellipses that narrow"
     findings = {
         "contradictions": (rate > CONTRADICTIONS, contradictions),
         "distance": (median > MEDIAN_SIGMAS or offset > MEAN_OFFSET_SIGMAS, distance),
@@ -235,15 +228,21 @@ def _agreement(comparison: ComparisonFigures | None) -> Iterator[Point]:
     # At a few places, production may be the one that is wrong.
     failed: State = "fail" if has_places else "unknown"
     for name, (fails, detail) in findings.items():
-        point = Point(name, failed if fails else "pass", detail)
-        needs_coverage = name == "ellipses" and not fails and width >= _OTHER_CLASS
-        if needs_coverage and implied is not None and implied < IMPLIED_COVERAGE:
-            doubt = (
-                f"{width:.2g} times as wide as production's. With its differences from production, only "
-                f"{_percent(implied)} may contain the transmitter; beacons at {PLACES} places would tell"
-            )
-            point = Point(name, "unknown", doubt)
-        yield point
+        doubt = _doubt_about_coverage(width, implied) if name == "ellipses" and not fails else None
+        yield Point(name, "unknown", doubt) if doubt else Point(name, failed if fails else "pass", detail)
+
+
+def _doubt_about_coverage(width: float, implied: float | None) -> str | None:
+    """Say why agreement with production cannot vouch for the version's ellipses, or return None if it can."""
+    ratio, remedy = f"{width:.2g} times as wide as production's", f"beacons at {PLACES} places would tell"
+    if implied is None:  # Workers of 0.7.0 do not report it.
+        return f"{ratio}, which may be too narrow; {remedy}" if width < 1 / WIDER else None
+    if implied >= IMPLIED_COVERAGE:
+        return None
+    return (
+        f"{ratio}. With its differences from production, only {_percent(round(implied, 3))} may contain the "
+        f"transmitter; {remedy}"
+    )
 
 
 def _is_more_accurate(trial: TrialFigures) -> bool:

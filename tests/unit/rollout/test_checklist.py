@@ -51,7 +51,7 @@ def test_good_versions_pass_on_beacons(candidate, area):
     ("candidate", "area", "verdict"),
     [
         ("equal", RETRAINED, ("pass", [])),
-        ("far better", Area(), ("pass", [])),
+        ("far better", Area(), ("too little evidence", ["ellipses"])),
         ("equal", Area(), ("too little evidence", ["ellipses"])),
         ("better", RETRAINED, ("too little evidence", ["ellipses"])),
     ],
@@ -60,6 +60,16 @@ def test_good_versions_pass_on_beacons(candidate, area):
 def test_without_enough_beacons_agreement_must_imply_the_coverage(candidate, area, verdict, beacons):
     """A version that errs independently, or claims more precision, looks just like a worse one."""
     assert judged(candidate, area=area, beacons=beacons) == verdict
+
+
+@pytest.mark.parametrize("width", [0.09, 0.001])
+def test_ellipses_in_the_wrong_unit_never_pass(width):
+    """The fixes are as good as production's. Without beacons, they look like those of a far better method."""
+    rng = np.random.default_rng(0)
+    truths_m = rng.uniform(-1500, 1500, (300, 2))
+    ours_m = truths_m + rng.normal(0, 30, truths_m.shape)
+    assert decided(scattered(rng, truths_m, ours_m, 100 * width, beacons=0)) == ("too little evidence", ["ellipses"])
+    assert decided(scattered(rng, truths_m, ours_m, 100 * width, beacons=300))[0] == "fail"
 
 
 @pytest.mark.slow

@@ -32,6 +32,7 @@ def figures(comparison=None, latency_s=0.05, error_m=30.0, rescued=0):
     [
         (2, "equal", {}, "pass"),
         (1, "equal", {}, "too little evidence"),
+        (2, "far better", {}, "too little evidence"),
         (2, "swapped", {}, "fail"),
         (2, "swapped", {"error_m": 1.0}, "fail"),
         (2, "equal", {"error_m": 90.0}, "fail"),

@@ -128,10 +128,10 @@ def observations(area, candidate, seed, jobs, *, beacons=0, production="equal"):
     (theirs_m, their_sigmas), (ours_m, our_sigmas) = [(GOOD | FAULTY)[name](truths, sigmas, e) for name, e in sides]
     columns = truths, theirs_m, their_sigmas[:, 0], ours_m, our_sigmas[:, 0]
     rows = zip(*(column.tolist() for column in columns), strict=True)
-    return [_on_a_plane(*row, is_beacon=number < beacons) for number, row in enumerate(rows)]
+    return [on_a_plane(*row, is_beacon=number < beacons) for number, row in enumerate(rows)]
 
 
-def _on_a_plane(truth, theirs, their_sigma, ours, our_sigma, *, is_beacon):
+def on_a_plane(truth, theirs, their_sigma, ours, our_sigma, *, is_beacon):
     """Return what `observation` would, for round ellipses on a plane. That is thirty times faster."""
     combined = math.hypot(their_sigma, our_sigma)
     offset = (ours[0] - theirs[0]) / combined, (ours[1] - theirs[1]) / combined

@@ -5,7 +5,7 @@ docs/rollout-reference.md, "The checklist", explains each point.
 
 import math
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, NamedTuple
 
 from scipy.special import bdtr
@@ -15,6 +15,7 @@ from worker.telemetry.performance import summarise_comparisons
 
 State = Literal["pass", "fail", "unknown", "skipped"]
 Verdict = Literal["pass", "fail", "too little evidence"]
+_SEVERITY: Final = {"pass": 0, "skipped": 0, "unknown": 1, "fail": 2}
 
 SAMPLES: Final = 250
 """Number of samples that a version must have run on. They reveal a failure rate of 1 % with a probability of 92 %."""
@@ -100,7 +101,21 @@ class Evidence:
 
 
 def check(evidence: Evidence) -> list[Point]:
-    """Apply the checklist."""
+    """Apply the checklist to all samples, and to those that are spread evenly over the places. The worse point counts.
+
+    The first finds a fault at one busy transmitter, and the second a fault that such a transmitter would drown.
+    """
+    points = _points(evidence)
+    if evidence.comparison is None or evidence.comparison.by_place is None:
+        return points
+    by_place = {
+        point.name: point._replace(detail=f"with the samples spread evenly over the places, {point.detail}")
+        for point in _points(replace(evidence, comparison=evidence.comparison.by_place))
+    }
+    return [max(point, by_place.get(point.name, point), key=lambda each: _SEVERITY[each.state]) for point in points]
+
+
+def _points(evidence: Evidence) -> list[Point]:
     trial = (evidence.comparison and evidence.comparison.trial) or TrialFigures()
     beacons = [_beacon_error(trial), _beacon_coverage(trial)]
     agreement = list(_agreement(evidence.comparison))

@@ -1,8 +1,8 @@
 """The record of a trial: what a candidate and the production version did on the same jobs.
 
 All workers share one record for each such pair of versions. Every verdict reads it, so no verdict compares different
-jobs, or depends on what one process remembers. It holds counts and running tests over all compared samples, and a
-bounded selection of the samples themselves, spread evenly over the places and the time of the trial.
+jobs, or depends on what one process remembers. It holds a bounded selection of the samples, spread evenly over the
+places and the time of the trial, and a tally of all the others. Its counts and running tests cover every sample.
 
 This module does no I/O.
 """
@@ -10,17 +10,18 @@ This module does no I/O.
 import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
-from statistics import fmean, median
-from typing import Any, Final, NamedTuple, Self
+from dataclasses import dataclass, field, fields
+from statistics import median
+from typing import Any, Final, Literal, NamedTuple, Self
 
 import numpy as np
 import orjson
+from pydantic import BaseModel
 
-from heimdall.wire.control import BeaconFigures, ComparisonFigures, TrialFigures
+from heimdall.wire.control import ComparisonFigures, TrialFigures
 from worker.rollout.comparison import Blunders, Comparison, Pair
 from worker.rollout.contradiction import CONTRADICTED_PLACES, Contradictions, Difference, count_places
-from worker.telemetry.performance import binned
+from worker.rollout.tally import Tally
 
 KEPT_SAMPLES: Final = 400
 """Number of samples that are kept with a ground truth, and again without one. They give a rate of 2 % to within 0.7."""
@@ -79,6 +80,20 @@ class Kept(NamedTuple):
     accuracy: Sequence[float] | None
 
 
+class Additions(BaseModel):
+    """The parts of the record that 0.8.0 does not know.
+
+    Its workers refuse a record with a new member, but write back any further item of `inherited`. So this is stored as
+    the third item, and both releases can add to one record.
+
+    Attributes:
+        dropped: the tally of the samples that are no longer kept.
+    """
+
+    format_version: Literal[1] = 1
+    dropped: Tally = Tally()
+
+
 @dataclass(slots=True)
 class Trial:
     """The record. Workers share it as JSON.
@@ -86,7 +101,8 @@ class Trial:
     Attributes:
         fixes, failures: the numbers of samples that both located, and on which only the candidate failed.
         production_failures: the number of samples that only the candidate located.
-        inherited: the numbers of comparisons and of contradictions that an earlier release had recorded.
+        inherited: the numbers of comparisons and of contradictions that are not among `kept`. They were dropped, or
+            recorded by a release up to 0.7.0.
         finding: why the tests on beacons have rejected the candidate, if they have.
         is_withdrawn: whether the candidate has been rolled back.
     """
@@ -102,6 +118,7 @@ class Trial:
     inherited: Sequence[float] = (0, 0)
     finding: str | None = None
     is_withdrawn: bool = False
+    additions: Additions = field(default_factory=Additions)
 
     @classmethod
     def read(cls, stored: bytes) -> Self:
@@ -112,7 +129,9 @@ class Trial:
         document["timings"] = [(lot, Timing(*timing)) for lot, timing in document["timings"]]
         for name, test in (("places", Contradictions), ("beacons", Comparison), ("blunders", Blunders)):
             document[name] = test(**document[name])
-        return cls(**document)
+        compared, contradictions, *additions = document.pop("inherited", (0, 0))
+        document["additions"] = Additions.model_validate(additions[0] if additions else {})
+        return cls(**document, inherited=(compared, contradictions))
 
     @classmethod
     def inheriting(cls, beacons: bytes, blunders: bytes, places: bytes) -> Self:
@@ -125,7 +144,10 @@ class Trial:
 
     def dump(self) -> bytes:
         """Return the record as it is stored."""
-        return orjson.dumps(self, default=list)
+        document = {member.name: getattr(self, member.name) for member in fields(self)}
+        if document.pop("additions") != Additions():
+            document["inherited"] = [*self.inherited, self.additions.model_dump()]
+        return orjson.dumps(document, default=list)
 
     def add(self, news: Iterable[Observation | Timing], lots: np.random.Generator) -> None:
         """Add observations in the order in which they were made."""
@@ -136,10 +158,12 @@ class Trial:
             else:
                 self._observe(new, lot)
         self.timings = sorted(self.timings)[:_KEPT_TIMINGS]
-        self.kept = [
-            *_spread([kept for kept in self.kept if kept.truth is None]),
-            *_spread([kept for kept in self.kept if kept.truth is not None]),
-        ]
+        others = _spread([kept for kept in self.kept if kept.truth is None])
+        beacons = _spread([kept for kept in self.kept if kept.truth is not None])
+        self.kept = others[:KEPT_SAMPLES] + beacons[:KEPT_SAMPLES]
+        if dropped := others[KEPT_SAMPLES:] + beacons[KEPT_SAMPLES:]:
+            self.additions.dropped = _tally(dropped, self.additions.dropped)
+            self.inherited = _counted(dropped, self.inherited)
 
     @property
     def is_favoured(self) -> bool:
@@ -151,39 +175,45 @@ class Trial:
 
     def figures(self, production: str, own_fixes: int, own_failures: int) -> ComparisonFigures:
         """Summarise the record, together with the numbers of fixes and failures that this process has added to it."""
-        differences = self._differences()
-        east, north = (sum(each.offset_sigmas[axis] for each in differences) for axis in (0, 1))
-        return ComparisonFigures(
-            production=production,
-            fixes=own_fixes,
-            no_fixes=own_failures,
-            places=len(self.places.places),
-            distances_m=binned([each.distance_m for each in differences]),
-            distances_sigmas=binned([each.sigmas for each in differences]),
-            width_ratios=binned([each.width_ratio for each in differences]),
-            contradictions=sum(each.contradicts for each in differences),
-            offset_sigmas=(east, north),
-            trial=self._totals(differences),
+
+        def of(dropped: Tally, inherited: Sequence[float]) -> ComparisonFigures:
+            tally = _tally(self.kept, dropped)
+            return ComparisonFigures(
+                production=production,
+                fixes=own_fixes,
+                no_fixes=own_failures,
+                places=len(self.places.places),
+                distances_m=tally.agreement.distances_m,
+                distances_sigmas=tally.agreement.distances_sigmas,
+                width_ratios=tally.agreement.width_ratios,
+                contradictions=tally.agreement.contradictions,
+                offset_sigmas=tally.agreement.offset_sigmas,
+                trial=self._totals(tally, inherited),
+            )
+
+        whole = of(self.additions.dropped, self.inherited)
+        return (
+            whole if self.additions.dropped == Tally() else whole.model_copy(update={"by_place": of(Tally(), (0, 0))})
         )
 
-    def _totals(self, differences: Sequence[Difference]) -> TrialFigures:
-        compared = len(differences) + self.inherited[0]
-        contradictions = sum(each.contradicts for each in differences) + self.inherited[1]
-        accuracies = [kept.accuracy for kept in self.kept if kept.accuracy]
-        timings = [timing for _, timing in self.timings]
+    def _totals(self, tally: Tally, inherited: Sequence[float]) -> TrialFigures:
+        compared, contradictions = _counted(self.kept, inherited)
+        agreement, timings = tally.agreement, [timing for _, timing in self.timings]
         return TrialFigures(
             fixes=self.fixes,
             failures=self.failures,
             production_failures=self.production_failures,
-            contradiction_rate=contradictions / compared if compared else None,
-            beacon_contradiction_rate=_contradiction_rate(kept for kept in self.kept if kept.truth is not None),
-            other_contradiction_rate=_contradiction_rate(kept for kept in self.kept if kept.truth is None),
+            contradiction_rate=_share(contradictions, compared),
+            beacon_contradiction_rate=_share(tally.beacon_contradictions, tally.beacons_compared),
+            other_contradiction_rate=_share(
+                agreement.contradictions - tally.beacon_contradictions, agreement.compared - tally.beacons_compared
+            ),
             finding=self.finding,
-            implied_coverage95=fmean(each.implied_coverage95 for each in differences) if differences else None,
-            beacon_fixes=len(accuracies),
+            implied_coverage95=_share(agreement.implied_coverage95, agreement.compared),
+            beacon_fixes=tally.candidate.fixes,
             beacon_places=self._beacon_places(),
-            beacons=_accuracy([row[2:] for row in accuracies]),
-            production_beacons=_accuracy([row[:2] for row in accuracies]),
+            beacons=tally.candidate.figures(),
+            production_beacons=tally.production.figures(),
             timed_samples=sum(timing.samples for timing in timings),
             sample_s=_median(timing.candidate_s / timing.samples for timing in timings),
             production_sample_s=_median(timing.production_s / timing.samples for timing in timings),
@@ -207,34 +237,45 @@ class Trial:
         difference = seen.difference and seen.difference.rounded()
         self.kept.append(Kept(lot, place, seen.production, seen.candidate, difference, seen.truth, accuracy))
 
-    def _differences(self) -> list[Difference]:
-        return [kept.difference for kept in self.kept if kept.difference]
-
     def _beacon_places(self) -> int:
-        sigma_m = _median(each.sigma_m for each in self._differences())
+        sigma_m = _median(each.sigma_m for each in _differences(self.kept))
         return count_places([position for position, _ in self.beacons.known_m], sigma_m or 0.0)
 
 
 def _spread(samples: Sequence[Kept]) -> list[Kept]:
-    """Keep at most `KEPT_SAMPLES`, as evenly over the places as possible, so that no transmitter drowns the others."""
+    """Order samples so that the first ones are spread evenly over the places, and no transmitter drowns the others."""
     seen: Counter[str] = Counter()
     ranked = []
     for kept in sorted(samples, key=lambda kept: kept.lot):
         seen[kept.place] += 1
         ranked.append((seen[kept.place], kept))
-    return [kept for _, kept in sorted(ranked, key=lambda entry: entry[0])[:KEPT_SAMPLES]]
+    return [kept for _, kept in sorted(ranked, key=lambda entry: entry[0])]
 
 
-def _contradiction_rate(samples: Iterable[Kept]) -> float | None:
-    contradicts = [kept.difference.contradicts for kept in samples if kept.difference]
-    return fmean(contradicts) if contradicts else None
+def _differences(samples: Iterable[Kept]) -> list[Difference]:
+    return [kept.difference for kept in samples if kept.difference]
 
 
-def _accuracy(scores: Sequence[Sequence[float]]) -> BeaconFigures | None:
-    if not scores:
-        return None
-    errors_m, covered = zip(*scores, strict=True)
-    return BeaconFigures(error_p50_m=median(errors_m), coverage95=sum(covered) / len(covered))
+def _counted(samples: Iterable[Kept], before: Sequence[float]) -> tuple[float, float]:
+    """Add these samples to the numbers of comparisons and of contradictions."""
+    differences = _differences(samples)
+    return before[0] + len(differences), before[1] + sum(each.contradicts for each in differences)
+
+
+def _tally(samples: Sequence[Kept], before: Tally) -> Tally:
+    at_beacons = _differences(kept for kept in samples if kept.truth is not None)
+    accuracies = [kept.accuracy for kept in samples if kept.accuracy]
+    return Tally(
+        agreement=before.agreement.plus(_differences(samples)),
+        beacons_compared=before.beacons_compared + len(at_beacons),
+        beacon_contradictions=before.beacon_contradictions + sum(each.contradicts for each in at_beacons),
+        production=before.production.plus([row[:2] for row in accuracies]),
+        candidate=before.candidate.plus([row[2:] for row in accuracies]),
+    )
+
+
+def _share(part: float, whole: float) -> float | None:
+    return part / whole if whole else None
 
 
 def _median(values: Iterable[float]) -> float | None:

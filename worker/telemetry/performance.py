@@ -150,8 +150,13 @@ def summarise(version: str, processes: Iterable[Mapping[str, VersionFigures]]) -
 
 
 def fullest_trial(parts: Iterable[ComparisonFigures]) -> ComparisonFigures | None:
-    """Return the most recent view of a trial's record, or None if no process keeps one."""
-    views = [(part.trial.fixes + part.trial.failures, part) for part in parts if part.trial]
+    """Return the most recent view of a trial's record, or None if no process keeps one.
+
+    Views that count all samples come first. Those of 0.8.0 cover only the samples that the record has kept.
+    """
+    views = [
+        ((part.by_place is not None, part.trial.fixes + part.trial.failures), part) for part in parts if part.trial
+    ]
     return max(views, key=lambda view: view[0])[1] if views else None
 
 
@@ -238,10 +243,17 @@ def _unbinned(values: list[float]) -> Distribution:
     return Distribution(values=values, counts=[1] * len(values))
 
 
-def binned(values: list[float]) -> Distribution:
-    """Return a histogram from which percentiles can be read to 2 %."""
-    measured = np.array(values)
+def binned(values: list[float], counts: list[int] | None = None) -> Distribution:
+    """Return a histogram from which percentiles can be read to 2 %. Each value occurs once, or as `counts` says."""
+    measured, weights = np.array(values), np.ones(len(values)) if counts is None else np.array(counts)
     with np.errstate(divide="ignore"):  # Zero gets a bin of its own.
         bins = np.floor(np.log(measured) / np.log(_BIN_RATIO))
-    _, members, counts = np.unique(bins, return_inverse=True, return_counts=True)
-    return Distribution(values=(np.bincount(members, measured) / counts).tolist(), counts=counts.tolist())
+    _, members = np.unique(bins, return_inverse=True)
+    totals = np.bincount(members, weights)
+    means = np.bincount(members, weights * measured) / totals
+    return Distribution(values=means.tolist(), counts=totals.astype(int).tolist())
+
+
+def median_of(histogram: Distribution) -> float | None:
+    """Return the median, or None if the histogram is empty."""
+    return _Merged([histogram]).percentile(50)

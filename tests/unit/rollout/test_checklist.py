@@ -13,7 +13,17 @@ from heimdall.geo.wgs84 import enu_to_wgs84
 from heimdall.model.outputs import Estimate
 from heimdall.wire.control import Rollback
 from tests.support import powder
-from tests.support.verdicts import FAULTY, GOOD, Area, estimates, observation, observations, points_of, trial_of
+from tests.support.verdicts import (
+    FAULTY,
+    GOOD,
+    Area,
+    estimates,
+    observation,
+    observations,
+    on_a_plane,
+    points_of,
+    trial_of,
+)
 from worker.rollout.checklist import Evidence, check, verdict_of
 from worker.rollout.trial import KEPT_SAMPLES, Observation, Timing
 
@@ -206,6 +216,53 @@ def test_the_record_is_bounded_and_keeps_rare_places_and_all_times():
     assert (len(hours), trial.fixes) == (KEPT_SAMPLES, 3065)
     assert sum(hour not in range(10) for hour in hours) >= 19
     assert min(hours.count(hour) for hour in range(10)) > 15
+
+
+def verdicts_over_time(anywhere, busy, busy_share):
+    """Return the verdict after each 500 of 3,000 jobs, of which a share comes from one transmitter, and the record."""
+    rng, trial, verdicts = np.random.default_rng(0), None, []
+    for _ in range(6):
+        seen = [busy if rng.random() < busy_share else anywhere[rng.integers(len(anywhere))] for _ in range(500)]
+        trial = trial_of(seen, trial=trial)
+        verdicts.append(decided(trial))
+    return verdicts, trial
+
+
+def fixed(east_sigmas=0.0, width=1.0, *, is_beacon=False):
+    """Return a sample of a fixed transmitter. Production is 0.1 sigmas off, and the candidate further east."""
+    ours_m = (200 + 2000 * east_sigmas, 0)
+    return on_a_plane((0, 0), (200, 0), 2000, ours_m, 2000 * width, is_beacon=is_beacon)
+
+
+@pytest.mark.parametrize(
+    ("busy", "share", "point"),
+    [
+        (fixed(10), 0.3, "contradictions"),
+        (fixed(10), 0.06, "contradictions"),
+        (fixed(3), 0.6, "distance"),
+        (fixed(width=3), 0.6, "ellipses"),
+        (fixed(0.5, width=0.6), 0.8, "ellipses"),
+        (fixed(2.6, is_beacon=True), 0.2, "beacon coverage"),
+    ],
+    ids=["far off", "far off at times", "shifted", "wide", "narrow", "missed beacon"],
+)
+def test_waiting_does_not_hide_a_fault_at_one_busy_transmitter(busy, share, point):
+    """The record keeps few of that transmitter's samples, but every figure counts them all."""
+    anywhere = observations(RETRAINED, "equal", 0, 300, beacons=300 * (busy.truth is not None))
+    verdicts, trial = verdicts_over_time(anywhere, busy, share)
+    assert all(verdict != "pass" and point in points for verdict, points in verdicts)
+    figures = trial.figures("1", 0, 0)
+    assert sum(figures.distances_m.counts) == trial.fixes == 3000
+    assert figures.trial.contradiction_rate == pytest.approx(share * busy.difference.contradicts, abs=0.02)
+
+
+def test_a_busy_transmitter_neither_hides_a_fault_elsewhere_nor_fails_a_good_version():
+    """Both versions agree on it, and it sends nine jobs in ten."""
+    verdicts, trial = verdicts_over_time(observations(RETRAINED, "mirrored at times", 0, 300), fixed(), 0.9)
+    assert trial.figures("1", 0, 0).trial.contradiction_rate < 0.02
+    assert verdicts[-1] == ("fail", ["contradictions"])
+    assert "with the samples spread evenly over the places, " in str(points_of(trial))
+    assert verdicts_over_time(observations(RETRAINED, "equal", 0, 300), fixed(), 0.9)[0] == [("pass", [])] * 6
 
 
 @cache

@@ -1,5 +1,6 @@
 """Pass finished jobs on to everything that learns from them after they have been answered."""
 
+import math
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final
@@ -59,7 +60,7 @@ class Feedback:
 
     async def close(self) -> None:
         """Flush the observations and the jobs that are still waiting to be saved."""
-        await self.examiner.trials.catch_up()
+        await self.examiner.trials.catch_up(ahead_s=math.inf)
         if self.keeper:
             await self.keeper.close()
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import secrets
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -41,7 +42,7 @@ _MAX_PENDING: Final = 5000
 """Number of observations that wait while Redis is down. Further ones are dropped."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Part:
     """This process's part in one trial.
 
@@ -49,9 +50,10 @@ class _Part:
         candidate, production: the versions' labels.
         released_names: the names under which earlier releases kept their tests, oldest first.
         stored: the record as it was last read or written. It is restored if Redis loses the record.
-        pending: what has not been written yet.
+        pending: what has not been written yet, or without a confirmation.
+        writer, confirmed: this part's name in the record, and the number of its confirmed observations.
         fixes, failures: this process's own counts.
-        took_s: how long the last two updates took. One slow update alone does not show a thin link.
+        took_s: how long the last two updates took, even failed ones. One slow update alone does not show a thin link.
     """
 
     candidate: str
@@ -59,15 +61,18 @@ class _Part:
     released_names: Sequence[str]
     stored: bytes = b""
     pending: list[Observation | Timing] = field(default_factory=list)
+    writer: str = field(default_factory=lambda: secrets.token_hex(4))
+    confirmed: int = 0
     fixes: int = 0
     failures: int = 0
     is_withdrawn: bool = False
     is_young: bool = True
+    has_warned: bool = False
     synced_at: float = -math.inf
     took_s: tuple[float, float] = (0.0, 0.0)
 
     def is_due(self, now: float) -> bool:
-        usual_s = 0.0 if self.is_young and self.pending else _CALM_S
+        usual_s = 0.0 if self.is_withdrawn or (self.is_young and self.pending) else _CALM_S
         return now >= self.synced_at + max(usual_s, min(min(self.took_s) / _LINK_SHARE, _LONGEST_REST_S))
 
 
@@ -92,7 +97,6 @@ class Trials:
         self._parts: dict[str, _Part] = {}
         self._syncing = asyncio.Lock()
         self._lots = np.random.default_rng()
-        self._has_warned = False
 
     def add(self, candidate: ModelVersion, production: ModelVersion, news: Iterable[Observation | Timing]) -> None:
         """Note observations for the next write."""
@@ -108,31 +112,43 @@ class Trials:
         """Write and read the records until cancelled."""
         while True:
             await asyncio.sleep(_EAGER_S)
-            await self.sync(only_due=True)
+            await self.sync(ahead_s=0.0)
 
-    async def catch_up(self) -> None:
-        """Bring the records and this process's figures up to date, but do not wait for a slow Redis."""
+    async def catch_up(self, *, ahead_s: float = _CALM_S) -> None:
+        """Bring the records and this process's figures up to date, but do not wait for a slow Redis.
+
+        By default, the long rest that a thin link needs goes on, however often an operator asks.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
-                await shield(asyncio.ensure_future(self.sync()))
+                await shield(asyncio.ensure_future(self.sync(ahead_s=ahead_s)))
 
-    async def sync(self, *, only_due: bool = False) -> None:
-        """Write and read the records once. Of a series of failures, only the first is logged."""
+    async def sync(self, *, ahead_s: float = math.inf) -> None:
+        """Write and read the records that are due within `ahead_s`. Of a series of failures, the first is logged."""
         async with self._syncing:
             rollout = self._models.current
             serving = [self._part(candidate, rollout.primary) for candidate in rollout.versions[1:]] if rollout else []
             for name, part in list(self._parts.items()):
-                if not any(part is other for other in serving):
-                    del self._parts[name]
-                elif only_due and not part.is_due(time.monotonic()):
+                if not part.is_due(time.monotonic() + ahead_s):
                     continue
-                try:
-                    await self._sync(name, part)
-                    self._has_warned = False
-                except (*FAILURES, ValueError, TypeError, LookupError) as error:
-                    if not self._has_warned:
-                        log.warning("comparison.failed", version=part.candidate, error=repr(error))
-                    self._has_warned = True
+                is_serving = part in serving and not part.is_withdrawn
+                if await self._try_sync(name, part, is_serving=is_serving) and not is_serving:
+                    del self._parts[name]
+
+    async def _try_sync(self, name: str, part: _Part, *, is_serving: bool) -> bool:
+        """Update one record, and return whether that has succeeded."""
+        started_at = time.monotonic()
+        try:
+            await self._sync(name, part, is_serving=is_serving)
+        except (*FAILURES, ValueError, TypeError, LookupError) as error:
+            if not part.has_warned:
+                log.warning("comparison.failed", version=part.candidate, error=repr(error))
+            part.has_warned = True
+        else:
+            part.has_warned = False
+        part.synced_at = time.monotonic()
+        part.took_s = part.took_s[1], part.synced_at - started_at
+        return not part.has_warned
 
     def _part(self, candidate: ModelVersion, production: ModelVersion) -> _Part:
         name = _name(_identity(candidate), _identity(production))
@@ -142,22 +158,22 @@ class Trials:
             self._parts[name] = _Part(candidate.label, production.label, released)
         return self._parts[name]
 
-    async def _sync(self, name: str, part: _Part) -> None:
-        news, part.synced_at = list(part.pending), time.monotonic()
+    async def _sync(self, name: str, part: _Part, *, is_serving: bool) -> None:
+        news = list(part.pending)
         spare = part.stored or (await self._released(part)).dump()
-        is_new_here = not part.stored and self._parts.get(name) is part
+        is_new_here = is_serving and not part.stored
 
         def extend(stored: bytes) -> tuple[bytes, tuple[bytes, Trial]]:
             trial = Trial.read(stored or spare)
             if trial.is_withdrawn and is_new_here:
                 trial = Trial()
-            trial.add(news, self._lots)
+            trial.add(trial.unwritten(news, part.writer, part.confirmed), self._lots)
             trial.is_withdrawn |= part.is_withdrawn
             extended = trial.dump()
             return extended, (extended, trial)
 
         part.stored, trial = await self._evidence.update(name, extend)
-        part.took_s = part.took_s[1], time.monotonic() - part.synced_at
+        part.confirmed += len(news)
         del part.pending[: len(news)]
         own = [new for new in news if isinstance(new, Observation)]
         part.fixes += sum(seen.has_both_fixes for seen in own)

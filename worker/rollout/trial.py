@@ -26,6 +26,8 @@ from worker.rollout.tally import Tally
 KEPT_SAMPLES: Final = 400
 """Number of samples that are kept with a ground truth, and again without one. They give a rate of 2 % to within 0.7."""
 _KEPT_TIMINGS: Final = 64
+_KEPT_WRITERS: Final = 256
+"""Number of writers that are remembered. A write could count twice if more processes wrote before its repetition."""
 
 Outcome = Sequence[float] | str
 """A fix as latitude, longitude and its covariance (east, cross, north) in square metres, or else an error's code."""
@@ -88,10 +90,12 @@ class Additions(BaseModel):
 
     Attributes:
         dropped: the tally of the samples that are no longer kept.
+        written: for each recent writer, how many observations it has added. A repeated write thus counts once.
     """
 
     format_version: Literal[1] = 1
     dropped: Tally = Tally()
+    written: dict[str, int] = {}
 
 
 @dataclass(slots=True)
@@ -164,6 +168,21 @@ class Trial:
         if dropped := others[KEPT_SAMPLES:] + beacons[KEPT_SAMPLES:]:
             self.additions.dropped = _tally(dropped, self.additions.dropped)
             self.inherited = _counted(dropped, self.inherited)
+
+    def unwritten(
+        self, news: Sequence[Observation | Timing], writer: str, confirmed: int
+    ) -> Sequence[Observation | Timing]:
+        """Return those of a writer's observations that the record lacks, and note them as written.
+
+        Args:
+            confirmed: the number of the writer's earlier observations, whose writes Redis has confirmed.
+        """
+        if not news:
+            return news
+        written = self.additions.written
+        unconfirmed = max(0, written.pop(writer, 0) - confirmed)
+        self.additions.written = dict([*written.items(), (writer, confirmed + len(news))][-_KEPT_WRITERS:])
+        return news[unconfirmed:]
 
     @property
     def is_favoured(self) -> bool:

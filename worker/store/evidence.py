@@ -6,6 +6,7 @@ The state is shared so that all workers, across restarts, run a single test with
 import asyncio
 import hashlib
 import random
+import time
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
@@ -17,6 +18,8 @@ _RELEASED_TESTS: Final = ("", ":blunders", ":places")
 """The endings of the three keys in which releases up to 0.7.0 kept what is now one record."""
 _COLLISION_S: Final = 0.1
 """Longest random wait after another worker has written the same record, so that the two do not collide again."""
+_RETRYING_S: Final = 0.5
+"""Time for which collisions are retried. Over a thin link, one attempt takes longer, and the next would lose again."""
 _EVIDENCE_TTL_S: Final = 7 * 24 * 3600
 _REPLACE: Final = """
 if redis.sha1hex(redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
@@ -58,12 +61,17 @@ class EvidenceStore:
 
         The callback `change` receives the old value, which is empty at first. It returns a pair: the new value to
         store, and a verdict that this method passes back to its caller.
+
+        Raises:
+            TimeoutError: other workers kept writing first. After a Redis error, the value may have been stored.
         """
-        key = f"{KEY_PREFIX}trial:{name}"
+        key, deadline = f"{KEY_PREFIX}trial:{name}", time.monotonic() + _RETRYING_S
         while True:
             before = await self._commands.execute("GET", key) or b""
             after, verdict = change(before)
             digest = hashlib.sha1(before, usedforsecurity=False).hexdigest()
             if after == before or await self._commands.run_script(_REPLACE, [key], [digest, after, _EVIDENCE_TTL_S]):
                 return verdict
+            if time.monotonic() > deadline:
+                raise TimeoutError("other workers changed the trial record during the update, which is repeated later")
             await asyncio.sleep(random.uniform(0, _COLLISION_S))  # noqa: S311 - spreads the workers

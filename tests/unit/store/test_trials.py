@@ -123,22 +123,73 @@ async def test_beacons_that_an_earlier_release_has_scored_keep_a_better_canary(
     assert not process.reasons
 
 
-@pytest.mark.parametrize(("update_s", "updates"), [(0.001, 40), (0.5, 2)], ids=["fast", "thin"])
-async def test_record_is_written_seldom_over_a_thin_link(connection, rollout, monkeypatch, update_s, updates):
+def time_out_once(monkeypatch, connection, call, *, is_executed):
+    """Let the next such call to Redis time out, before or after Redis has executed it."""
+    real = getattr(connection.commands, call)
+
+    async def timing_out(*words):
+        monkeypatch.setattr(connection.commands, call, real)
+        if is_executed:
+            await real(*words)
+        raise TimeoutError
+
+    monkeypatch.setattr(connection.commands, call, timing_out)
+
+
+@pytest.mark.parametrize("is_executed", [False, True], ids=["request lost", "reply lost"])
+async def test_a_write_that_timed_out_counts_once(connection, rollout, monkeypatch, is_executed):
+    """Another process writes before it is repeated, and more observations arrive."""
+    process, other = Process(connection, rollout), Process(connection, rollout)
+    seen = observations(ANYWHERE, "equal", 0, 40, beacons=40)
+    await process.sees(seen[:10])
+    time_out_once(monkeypatch, connection, "run_script", is_executed=is_executed)
+    await process.sees(seen[10:20])
+    await other.sees(seen[20:30])
+    assert (await process.sees(seen[30:]))["compared_count"] == 40
+
+
+@pytest.mark.parametrize("is_back_early", [False, True], ids=["deployed again later", "deployed again at once"])
+async def test_a_withdrawal_outlasts_a_timeout(connection, rollout, monkeypatch, is_back_early):
+    """Otherwise the next trial would be withdrawn for this one's evidence."""
+    process = Process(connection, rollout)
+    await process.sees(corrections(60))
+    process.trials.note_withdrawal(rollout.canary, rollout.primary)
+    process.models.drop(rollout.canary)
+    time_out_once(monkeypatch, connection, "execute", is_executed=False)
+    await process.trials.sync()
+    if is_back_early:
+        process.models.replace(rollout)
+    await process.trials.sync()
+    again = Process(connection, rollout)
+    assert (await again.sees(observations(ANYWHERE, "equal", 0, 1)))["compared_count"] == 1
+    assert not again.reasons
+
+
+@pytest.mark.parametrize(
+    ("update_s", "fails", "is_watched", "updates"),
+    [(0.001, False, False, 40), (0.5, False, False, 2), (0.5, True, False, 2), (0.5, False, True, 2)],
+    ids=["fast", "thin", "timing out", "watched by top"],
+)
+async def test_record_is_written_seldom_over_a_thin_link(
+    connection, rollout, monkeypatch, update_s, fails, is_watched, updates
+):
     """Otherwise it would occupy the link that the jobs need. No observation is lost."""
     times_s, update, names = [0.0], EvidenceStore.update, []
 
     async def timed_update(store, name, change):
         times_s.append(update_s)
         names.append(name)
+        if fails:
+            raise TimeoutError
         return await update(store, name, change)
 
     monkeypatch.setattr(EvidenceStore, "update", timed_update)
     monkeypatch.setattr("worker.feedback.trials.time", SimpleNamespace(monotonic=lambda: sum(times_s)))
     process = Process(connection, rollout)
     for seen in observations(ANYWHERE, "equal", 0, 40):
-        times_s.append(0.25)
+        times_s.append(0.26)
         process.trials.add(rollout.canary, rollout.primary, [seen])
-        await process.trials.sync(only_due=True)
+        await (process.trials.catch_up() if is_watched else process.trials.sync(ahead_s=0.0))
     assert len(names) == updates
+    monkeypatch.undo()
     assert (await process.sees())["compared_count"] == 40

@@ -29,7 +29,7 @@ from worker.feedback.observations import Results, observe, score
 from worker.feedback.trials import Trials
 from worker.feedback.truths import Truths
 from worker.rollout.contradiction import difference
-from worker.rollout.plan import Rollout
+from worker.rollout.plan import Rollout, trial_started_ms
 from worker.rollout.trial import Observation, Timing
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.evidence import EvidenceStore
@@ -187,7 +187,7 @@ class Examiner:
             self._waiting.task_done()
 
     async def _score(self, turn: _Turn, rollout: Rollout[ModelVersion]) -> None:
-        """Score every version on beacons. Each recording counts once per version, whatever its job id."""
+        """Score every version on beacons. Each recording counts once per version and trial, whatever its job id."""
         new = {v: await self.evidence.are_new([_digest(job, v) for job in turn.jobs]) for v in rollout.versions}
         wanted = [any(flags) for flags in zip(*new.values(), strict=True)]
         jobs = list(compress(turn.jobs, wanted))
@@ -297,6 +297,8 @@ def _samples(jobs: Sequence[ComputedJob]) -> int:
 def _digest(computed: ComputedJob, version: ModelVersion) -> str:
     recording = computed.job.spec.recording
     scope = orjson.dumps([version.record.name, version.label]) + version.cache_scope
+    if started_ms := trial_started_ms(version.record.tags):  # A new trial needs the same beacons again.
+        scope += str(started_ms).encode()
     parts = scope, computed.job.body_digest, recording.describe(), orjson.dumps(recording.ranges)
     return blake3(b"".join(parts)).hexdigest(16)
 

@@ -16,6 +16,7 @@ from blake3 import blake3
 
 from heimdall.store.client import FAILURES
 from heimdall.support.tasks import shield
+from worker.rollout.plan import trial_started_ms
 from worker.rollout.trial import Observation, Timing, Trial
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.evidence import EvidenceStore
@@ -47,6 +48,9 @@ class _Part:
     """This process's part in one trial.
 
     Attributes:
+        name: the name of the record, which all trials of these two versions use in turn.
+        started_ms: when the operator started this trial.
+        has_seen_start: whether this process was already serving when the trial began.
         candidate, production: the versions' labels.
         released_names: the names under which earlier releases kept their tests, oldest first.
         stored: the record as it was last read or written. It is restored if Redis loses the record.
@@ -56,6 +60,9 @@ class _Part:
         took_s: how long the last two updates took, even failed ones. One slow update alone does not show a thin link.
     """
 
+    name: str
+    started_ms: int
+    has_seen_start: bool
     candidate: str
     production: str
     released_names: Sequence[str]
@@ -74,6 +81,15 @@ class _Part:
     def is_due(self, now: float) -> bool:
         usual_s = 0.0 if self.is_withdrawn or (self.is_young and self.pending) else _CALM_S
         return now >= self.synced_at + max(usual_s, min(min(self.took_s) / _LINK_SHARE, _LONGEST_REST_S))
+
+    def supersedes(self, trial: Trial, *, is_serving: bool) -> bool:
+        """Return whether a stored record belongs to an earlier trial."""
+        is_new_here = not self.stored
+        if trial.is_withdrawn and is_new_here and is_serving:
+            return True
+        if trial.additions.started_ms is None:  # 0.8.0 does not say. After an upgrade, its trial goes on.
+            return is_new_here and self.has_seen_start and self.started_ms > 0
+        return trial.additions.started_ms < self.started_ms
 
 
 class Trials:
@@ -94,7 +110,8 @@ class Trials:
         self._evidence = evidence
         self._performance = performance
         self._fail = fail
-        self._parts: dict[str, _Part] = {}
+        self._parts: dict[tuple[str, int], _Part] = {}
+        self._has_served = False
         self._syncing = asyncio.Lock()
         self._lots = np.random.default_rng()
 
@@ -128,18 +145,19 @@ class Trials:
         async with self._syncing:
             rollout = self._models.current
             serving = [self._part(candidate, rollout.primary) for candidate in rollout.versions[1:]] if rollout else []
-            for name, part in list(self._parts.items()):
+            self._has_served = rollout is not None
+            for key, part in list(self._parts.items()):
                 if not part.is_due(time.monotonic() + ahead_s):
                     continue
                 is_serving = part in serving and not part.is_withdrawn
-                if await self._try_sync(name, part, is_serving=is_serving) and not is_serving:
-                    del self._parts[name]
+                if await self._try_sync(part, is_serving=is_serving) and not is_serving:
+                    del self._parts[key]
 
-    async def _try_sync(self, name: str, part: _Part, *, is_serving: bool) -> bool:
+    async def _try_sync(self, part: _Part, *, is_serving: bool) -> bool:
         """Update one record, and return whether that has succeeded."""
         started_at = time.monotonic()
         try:
-            await self._sync(name, part, is_serving=is_serving)
+            await self._sync(part, is_serving=is_serving)
         except (*FAILURES, ValueError, TypeError, LookupError) as error:
             if not part.has_warned:
                 log.warning("comparison.failed", version=part.candidate, error=repr(error))
@@ -152,27 +170,29 @@ class Trials:
 
     def _part(self, candidate: ModelVersion, production: ModelVersion) -> _Part:
         name = _name(_identity(candidate), _identity(production))
-        if name not in self._parts:
+        key = name, trial_started_ms(candidate.record.tags)
+        if key not in self._parts:
             scopes = zip(candidate.released_scopes, production.released_scopes, strict=True)
             released = [_name(_label(candidate) + ours, _label(production) + theirs) for ours, theirs in scopes]
-            self._parts[name] = _Part(candidate.label, production.label, released)
-        return self._parts[name]
+            self._parts[key] = _Part(*key, self._has_served, candidate.label, production.label, released)
+        return self._parts[key]
 
-    async def _sync(self, name: str, part: _Part, *, is_serving: bool) -> None:
+    async def _sync(self, part: _Part, *, is_serving: bool) -> None:
         news = list(part.pending)
         spare = part.stored or (await self._released(part)).dump()
-        is_new_here = is_serving and not part.stored
 
         def extend(stored: bytes) -> tuple[bytes, tuple[bytes, Trial]]:
             trial = Trial.read(stored or spare)
-            if trial.is_withdrawn and is_new_here:
+            if part.supersedes(trial, is_serving=is_serving):
                 trial = Trial()
-            trial.add(trial.unwritten(news, part.writer, part.confirmed), self._lots)
-            trial.is_withdrawn |= part.is_withdrawn
+            trial.additions.started_ms = max(part.started_ms, trial.additions.started_ms or 0)
+            if is_serving or trial.additions.started_ms == part.started_ms:  # An ended trial adds nothing to the next.
+                trial.add(trial.unwritten(news, part.writer, part.confirmed), self._lots)
+                trial.is_withdrawn |= part.is_withdrawn
             extended = trial.dump()
             return extended, (extended, trial)
 
-        part.stored, trial = await self._evidence.update(name, extend)
+        part.stored, trial = await self._evidence.update(part.name, extend)
         part.confirmed += len(news)
         del part.pending[: len(news)]
         own = [new for new in news if isinstance(new, Observation)]

@@ -1,6 +1,7 @@
 """Decide which model version serves which job. The decision is deterministic, so all workers agree."""
 
 import hashlib
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -19,6 +20,8 @@ WEIGHT_TAG: Final = "heimdall.canary_weight"
 """Tag on the canary version that gives the percentage of sessions routed to it."""
 EXPECT_CHANGE_TAG: Final = "heimdall.expect_change"
 """Tag on the canary version that says that it is meant to contradict production. Its value does not matter."""
+TRIAL_TAG: Final = "heimdall.trial_started.v1"
+"""Tag that says when a version's trial was started, in Unix milliseconds. A later start gives it a new record."""
 PREVIOUS_TAG: Final = "heimdall.previous"
 """Tag on the production version that names its predecessor."""
 SERVED_TAG: Final = "heimdall.served"
@@ -159,6 +162,12 @@ def plan_rollout(view: RegistryView) -> Rollout[VersionRecord]:
 def is_change_expected(canary: VersionRecord | None) -> bool:
     """Return whether the operator has said that this canary corrects production."""
     return canary is not None and EXPECT_CHANGE_TAG in canary.tags
+
+
+def trial_started_ms(tags: Mapping[str, str]) -> int:
+    """Return when a version's last trial was started, or 0 if no command has noted that."""
+    text = tags.get(TRIAL_TAG, "")
+    return int(text) if re.fullmatch(r"[0-9]{1,18}", text) else 0  # It must fit a JSON integer of 64 bits.
 
 
 def planned_parts(view: RegistryView) -> dict[str, str]:

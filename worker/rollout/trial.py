@@ -89,11 +89,13 @@ class Additions(BaseModel):
     the third item, and both releases can add to one record.
 
     Attributes:
+        started_ms: the start of the trial that the record belongs to, or None if only 0.8.0 has written it.
         dropped: the tally of the samples that are no longer kept.
         written: for each recent writer, how many observations it has added. A repeated write thus counts once.
     """
 
     format_version: Literal[1] = 1
+    started_ms: int | None = None
     dropped: Tally = Tally()
     written: dict[str, int] = {}
 

@@ -14,7 +14,7 @@ from heimdall.errors import HeimdallError, ModelRejected
 from worker.child import end_all
 from worker.errors import Unavailable
 from worker.rollout.model_cache import ModelCache
-from worker.rollout.plan import Rollout, VersionRecord
+from worker.rollout.plan import Rollout, VersionRecord, trial_started_ms
 from worker.rollout.registry.process import RegistryProcess
 from worker.rollout.versions import ModelVersion
 
@@ -112,7 +112,8 @@ class VersionSource:
             if loaded is not None and (loaded.record.version, loaded.digest) == (record.version, record.digest)
         ]
         for loaded in matches:  # Reuse the object if only tags differ, since a new object would count as a swap.
-            if replace(loaded.record, tags=record.tags) == record:
+            is_same_trial = trial_started_ms(loaded.record.tags) == trial_started_ms(record.tags)
+            if is_same_trial and replace(loaded.record, tags=record.tags) == record:
                 return loaded
         return replace(matches[0], record=record) if matches else None
 

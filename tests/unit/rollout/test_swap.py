@@ -17,7 +17,7 @@ from worker.errors import Unavailable
 from worker.rollout import swap, version_source
 from worker.rollout.failures import rollback_now
 from worker.rollout.loading import LoadOptions
-from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, WEIGHT_TAG, RegistryView, Rollout
+from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, TRIAL_TAG, WEIGHT_TAG, RegistryView, Rollout
 from worker.rollout.proof import load_proven
 from worker.rollout.swap import Swapper
 from worker.rollout.version_source import VersionSource
@@ -262,6 +262,16 @@ async def test_changing_the_canary_weight_loads_nothing():
     world.registry.tag("2", WEIGHT_TAG, "50")
     assert "canary 2 at 50 %" in await world.swapper.sync()
     assert world.models.current.canary_weight == 50.0
+    assert world.cache.fetched == ["1", "2"]
+
+
+async def test_a_trial_that_was_started_again_between_two_polls_is_noticed():
+    """The worker has never seen the version without its role. It loads nothing again."""
+    world = World(production=V1, canary=CANARY)
+    await world.swapper.sync()
+    world.registry.tag("2", TRIAL_TAG, "5")
+    await world.swapper.sync()
+    assert world.models.current.canary.record.tags[TRIAL_TAG] == "5"
     assert world.cache.fetched == ["1", "2"]
 
 

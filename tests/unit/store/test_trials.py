@@ -11,7 +11,7 @@ from tests.promises.test_stored import RELEASED
 from tests.support.graphs import load
 from tests.support.verdicts import Area, observations, trial_of
 from worker.feedback.trials import Trials
-from worker.rollout.plan import Rollout
+from worker.rollout.plan import TRIAL_TAG, Rollout
 from worker.rollout.versions import Models
 from worker.store.evidence import EvidenceStore
 from worker.telemetry.performance import Performance, summarise
@@ -92,7 +92,7 @@ async def test_beacons_keep_a_better_canary_even_if_redis_loses_the_record(conne
     assert not process.reasons
 
 
-async def test_a_trial_begins_anew_only_after_a_rollback(connection, rollout):
+async def test_a_trial_begins_anew_after_a_rollback(connection, rollout):
     """Until the version is deployed again, its figures stay."""
     process = Process(connection, rollout)
     await process.sees(corrections(60))
@@ -102,6 +102,50 @@ async def test_a_trial_begins_anew_only_after_a_rollback(connection, rollout):
     assert (await process.sees())["compared_count"] == 60
     process.models.replace(rollout)
     assert (await process.sees())["compared_count"] == 0
+
+
+def started(rollout, at_ms):
+    """Return the roll-out as it is after `heimdall ctl` has started the canary's trial at this time."""
+    record = replace(rollout.canary.record, tags={TRIAL_TAG: str(at_ms)})
+    return replace(rollout, canary=replace(rollout.canary, record=record))
+
+
+async def test_a_trial_that_is_started_again_has_a_new_record_which_a_restart_keeps(connection, rollout):
+    """A process that is late with the first trial's observations and its withdrawal does not spoil the second."""
+    late = Process(connection, started(rollout, 1))
+    await late.sees(corrections(5))
+    second = Process(connection, started(rollout, 2))
+    assert (await second.sees(observations(ANYWHERE, "equal", 0, 7)))["compared_count"] == 7
+    late.trials.note_withdrawal(late.rollout.canary, rollout.primary)
+    late.models.drop(late.rollout.canary)
+    await late.sees(corrections(60))
+    assert (await Process(connection, started(rollout, 2)).sees())["compared_count"] == 7
+
+
+@pytest.mark.parametrize(("has_seen_start", "count"), [(False, 5), (True, 0)], ids=["upgraded", "started again"])
+async def test_a_record_of_0_8_0_goes_on_unless_the_trial_is_started_again(
+    connection, admin, rollout, has_seen_start, count
+):
+    """That release does not note which trial its record belongs to."""
+    await Process(connection, rollout).sees()
+    (key,) = await admin.keys("heimdall:truth:1:trial:*")
+    await admin.set(key, trial_of(corrections(5)).dump())
+    process = Process(connection, started(rollout, 1))
+    if has_seen_start:
+        process.models.replace(Rollout(rollout.primary))
+        await process.trials.sync()
+        process.models.replace(process.rollout)
+    assert (await process.sees())["compared_count"] == count
+
+
+async def test_the_record_has_only_the_members_that_0_8_0_accepts(connection, admin, rollout):
+    """Its workers add to the same record. They take their rate of contradictions from `kept` and `inherited`."""
+    await Process(connection, started(rollout, 1)).sees(corrections(450))
+    (key,) = await admin.keys("heimdall:truth:1:trial:*")
+    ours, theirs = map(orjson.loads, (await admin.get(key), (RELEASED / "b609ba7/trial.json").read_bytes()))
+    assert ours.keys() == theirs.keys()
+    assert len(ours["kept"][0]) == len(theirs["kept"][0])
+    assert len(ours["kept"]) + ours["inherited"][0] == 450
 
 
 @pytest.mark.parametrize("is_beside", [False, True], ids=["before", "beside"])

@@ -4,6 +4,7 @@ Commands do not lock the registry, because a killed command would leave its lock
 promotion is undone, it restores only those aliases and tags that nobody has changed since.
 """
 
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Concatenate, ParamSpec
@@ -21,9 +22,11 @@ from worker.rollout.plan import (
     ROLLBACK_TAG,
     SERVED_TAG,
     SHADOW,
+    TRIAL_TAG,
     WEIGHT_TAG,
     planned_parts,
     served_rank,
+    trial_started_ms,
 )
 from worker.rollout.registry.client import Registry
 
@@ -269,12 +272,22 @@ class Rollouts(UndoableRegistry):
 
     def _assign(self, part: str, version: str) -> list[str]:
         self._refuse_production(part, version)
-        messages = self._clear_mark(self._version(version))
+        messages = self._start_trial(version) + self._clear_mark(self._version(version))
         before = self._view().aliases.get(part)
         if before == version:
             return messages
         self._point(part, version)
         return [*messages, f"{part} is version {version}, was {before or 'none'}"]
+
+    def _start_trial(self, version: str) -> list[str]:
+        """Give a version a new trial record, unless it is on trial already."""
+        model_version, aliases = self._version(version), self._view().aliases
+        if FAILED_TAG not in model_version.tags and version in (aliases.get(CANARY), aliases.get(SHADOW)):
+            return []
+        # The last trial may have been started on a machine whose clock is ahead.
+        started_ms = max(time.time_ns() // 1_000_000, trial_started_ms(model_version.tags) + 1)
+        self._tag(model_version, TRIAL_TAG, str(started_ms))
+        return [f"version {version} starts a new trial"]
 
     def _refuse_production(self, part: str, version: str) -> None:
         if self._view().aliases.get(PRODUCTION) == version:

@@ -4,10 +4,11 @@ import json
 import os
 import shutil
 import socket
+from collections.abc import Callable
 from pathlib import Path
 from pwd import getpwuid
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import ANY, AsyncMock
 
 import pytest
 from aiormq.exceptions import ChannelInvalidStateError
@@ -25,7 +26,7 @@ from worker.commands.ctl.order import Change, Choice, Order
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.swap_figures import LiveReport, SwapFigures, p99_ratio, read_event
-from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, WEIGHT_TAG
+from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, TRIAL_TAG, WEIGHT_TAG
 
 
 @pytest.fixture(scope="module")
@@ -244,11 +245,29 @@ def test_rollback_keeps_the_failure_reason_recorded_by_a_worker(rollouts: Rollou
     assert tags(rollouts, "2")[FAILED_TAG] == "fails on every job"
 
 
+def test_a_trial_starts_when_a_version_becomes_a_candidate(rollouts: Rollouts) -> None:
+    """It goes on through a change of weight or role, and starts again after its end or a rollback."""
+
+    def starts(change: Callable[[], object]) -> bool:
+        before = int(tags(rollouts, "2").get(TRIAL_TAG, 0))
+        change()
+        return int(tags(rollouts, "2")[TRIAL_TAG]) > before
+
+    assert starts(lambda: rollouts.shadow("2"))
+    assert not starts(lambda: rollouts.canary("2", 10))
+    rollouts.end("shadow")
+    assert not starts(lambda: rollouts.canary("2", 50))
+    rollouts.end("canary")
+    assert starts(lambda: rollouts.canary("2", 10))
+    rollouts.mark_failed("2", "once")
+    assert starts(lambda: rollouts.canary("2", 10))
+
+
 def test_canary_and_shadow_aliases_can_be_set_and_removed(rollouts: Rollouts) -> None:
     """A canary or shadow can be started and ended, but cannot be the production version."""
     rollouts.mark_failed("2", "once")
     assert rollouts.canary("2", 12.5).parts == {"production": "1", "canary": "2"}
-    assert tags(rollouts, "2") == {WEIGHT_TAG: "12.5"}
+    assert tags(rollouts, "2") == {WEIGHT_TAG: "12.5", TRIAL_TAG: ANY}
     assert rollouts.shadow("3").parts == {"production": "1", "canary": "2", "shadow": "3"}
     assert rollouts.end("canary").parts == {"production": "1", "shadow": "3"}
     assert rollouts.end("canary").messages == ("nothing to change",)

@@ -29,6 +29,10 @@ from heimdall.support.message import for_command
 REPORT: Final = "report.json"
 _SHOWN: Final = 5
 _TIMEOUT_S: Final = 30.0
+_BEACONS_SENT: Final = (
+    "The jobs were sent as beacons. Workers score them only if your RabbitMQ user is in their HEIMDALL_TRUTH_USERS; "
+    "`heimdall model list` shows the scores."
+)
 
 Datasets = Annotated[
     list[Path],
@@ -43,6 +47,9 @@ FailIf = Annotated[
 ]
 Out = Annotated[Path | None, option("--out DIR", "Folder for report.json and plots.")]
 Timeout = Annotated[float, option("--timeout SECONDS", "Time limit per recording, in seconds.", min=0.1)]
+Beacons = Annotated[
+    bool, option("--beacons", "Send the ground truth too, so that the workers score a canary or shadow on it.")
+]
 Concurrency = Annotated[int, option("--concurrency N", "Number of concurrent jobs.", min=1, max=256)]
 
 
@@ -60,6 +67,7 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
     datasets: Datasets,
     *,
     backend: EvaluatedModel,
+    beacons: Beacons = False,
     fail_if: FailIf = None,
     out: Out = None,
     timeout: Timeout = _TIMEOUT_S,
@@ -71,14 +79,26 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
     messages = stderr(soft_wrap=True)
     with reporting_errors(messages):
         gates = [parse_gate(text, METRICS) for text in fail_if or []]
+        if beacons:
+            _check_beacons(backend, datasets)
         _create_output_folder(out)
         earlier = [scene for path in datasets if path.is_file() for scene in _earlier_scenes(path)]
         labelled = [recording for path in datasets if not path.is_file() for recording in find_labelled(path)]
         options: JobOptions = {"timeout": timeout, "resample": True, "priority": priority or "normal"}
-        evaluation = evaluate([*earlier, *_ask(backend, labelled, options, concurrency, messages)])
+        evaluation = evaluate([*earlier, *_ask(backend, labelled, options, concurrency, messages, beacons=beacons)])
+        if beacons:
+            messages.print(_BEACONS_SENT)
         if out is not None:
             _write(evaluation, [str(path) for path in datasets], out, messages)
     raise typer.Exit(_print(evaluation, [str(path) for path in datasets], gates, messages, json=json))
+
+
+def _check_beacons(backend: EvaluatedModel, datasets: Sequence[Path]) -> None:
+    """Refuse `--beacons` if no job would reach a worker."""
+    if backend.is_local:
+        raise CaptureError("--beacons sends the recordings to the workers, so it cannot go with --local or --model")
+    if all(path.is_file() for path in datasets):
+        raise CaptureError("--beacons needs a folder of labelled recordings: a report holds none")
 
 
 def _earlier_scenes(path: Path) -> list[Scene]:
@@ -102,8 +122,14 @@ def _create_output_folder(out: Path | None) -> None:
         raise CaptureError(f"--out {out}: {error.strerror}") from None
 
 
-def _ask(
-    backend: EvaluatedModel, labelled: list[Labelled], options: JobOptions, concurrency: int, messages: Console
+def _ask(  # noqa: PLR0913 - the command's options
+    backend: EvaluatedModel,
+    labelled: list[Labelled],
+    options: JobOptions,
+    concurrency: int,
+    messages: Console,
+    *,
+    beacons: bool,
 ) -> list[Scene]:
     silence_amqp()
     notes: list[Sequence[str]] = []
@@ -116,7 +142,7 @@ def _ask(
         async def run() -> list[Scene]:
             async with backend.open(min(time_limit_s("timeout", options["timeout"]), 10.0)) as requester:
                 at_once = 1 if backend.is_local else concurrency
-                return await ask_all(requester, labelled, options, concurrency=at_once, done=done)
+                return await ask_all(requester, labelled, options, concurrency=at_once, done=done, as_beacons=beacons)
 
         scenes = asyncio.run(run()) if labelled else []
     _print_some([note for some in notes for note in some], "", messages, "dim")

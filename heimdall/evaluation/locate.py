@@ -4,29 +4,32 @@ import asyncio
 from collections.abc import Callable, Sequence
 from itertools import chain
 
+from heimdall.capture import Capture
 from heimdall.errors import HeimdallError
-from heimdall.evaluation.labels import Labelled
+from heimdall.evaluation.labels import Label, Labelled
 from heimdall.evaluation.scenes import Scene, failed, located
 from heimdall.files.load import load
 from heimdall.options import JobOptions, Requester
 from heimdall.support.message import without_advice
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import BatchResult, JobResult
+from heimdall.wire.result import BatchResult
 
 
-async def ask_all(
+async def ask_all(  # noqa: PLR0913 - the last three are named at the call
     client: Requester,
     labelled: Sequence[Labelled],
     options: JobOptions,
     *,
     concurrency: int,
     done: Callable[[Sequence[str]], None],
+    as_beacons: bool = False,
 ) -> list[Scene]:
     """Locate the transmitter in each recording. A recording is in memory only while its job is in progress.
 
     Args:
         client: a connected client, or another object that locates jobs.
         done: called after each recording with the notes from loading it.
+        as_beacons: whether each job carries its ground truth, so that the workers score their versions on it.
 
     Returns:
         The scenes, in the order of the recordings and of their samples.
@@ -35,30 +38,54 @@ async def ask_all(
 
     async def locate(recording: Labelled) -> list[Scene]:
         async with slots:
-            scenes, notes = await _ask(client, recording, options)
+            scenes, notes = await _ask(client, recording, options, as_beacons=as_beacons)
             done(notes)
             return scenes
 
     return list(chain.from_iterable(await asyncio.gather(*map(locate, labelled))))
 
 
-async def _ask(client: Requester, recording: Labelled, options: JobOptions) -> tuple[list[Scene], Sequence[str]]:
-    notes: Sequence[str] = ()
+async def _ask(
+    client: Requester, recording: Labelled, options: JobOptions, *, as_beacons: bool
+) -> tuple[list[Scene], Sequence[str]]:
+    samples = range(len(recording.labels))
     try:
         loaded = await asyncio.to_thread(load, recording.path, recording.options, warn=False)
-        notes = list(map(without_advice, loaded.classified_notes))  # `evaluate` has no options for reading files.
-        own: JobOptions = {"within": recording.within} if recording.within else {}
-        answer = await client.request(loaded.capture, **own | options)
     except HeimdallError as error:
-        return [failed(recording.name, sample, error) for sample in range(len(recording.labels))], notes
-    return _scenes(recording, answer), notes
+        return [failed(recording.name, sample, error) for sample in samples], ()
+    notes = list(map(without_advice, loaded.classified_notes))  # `evaluate` has no options for reading files.
+    own: JobOptions = {"within": recording.within} if recording.within else {}
+    if not as_beacons:
+        return await _scenes(client, loaded.capture, own | options, recording, samples), notes
+    scenes = []
+    for sample, capture in zip(samples, _windows(loaded.capture), strict=True):
+        own["truth"] = _truth(recording.labels[sample])
+        scenes += await _scenes(client, capture, own | options, recording, [sample])
+    return scenes, notes
 
 
-def _scenes(recording: Labelled, answer: JobResult) -> list[Scene]:
+def _windows(capture: Capture) -> list[Capture]:
+    """Return each window of a batch recording by itself, because a job has only one ground truth."""
+    spans = [(window.sample_start, window.sample_start + window.sample_count) for window in capture.windows]
+    return [capture.part(*span) for span in spans] or [capture]
+
+
+def _truth(label: Label) -> str:
+    return f"{label.truth.latitude:.9f},{label.truth.longitude:.9f},sigma={label.sigma_m:f}m"
+
+
+async def _scenes(
+    client: Requester, capture: Capture, options: JobOptions, recording: Labelled, samples: Sequence[int]
+) -> list[Scene]:
+    """Send one job, which holds these samples of the recording."""
+    try:
+        answer = await client.request(capture, **options)
+    except HeimdallError as error:
+        return [failed(recording.name, sample, error) for sample in samples]
     outcomes = answer.predictions if isinstance(answer, BatchResult) else [answer]
     return [
         failed(recording.name, sample, outcome)
         if isinstance(outcome, Problem)
-        else located(recording.name, sample, label, outcome, answer.model)
-        for sample, (label, outcome) in enumerate(zip(recording.labels, outcomes, strict=True))
+        else located(recording.name, sample, recording.labels[sample], outcome, answer.model)
+        for sample, outcome in zip(samples, outcomes, strict=True)
     ]

@@ -164,6 +164,36 @@ async def test_each_window_of_a_batch_recording_is_scored_separately(
     assert "evaluate: n=1 median_m=0.0 " in ran.stdout
 
 
+async def test_beacons_carry_each_scenes_ground_truth(evaluate: Evaluate, worker: FakeWorker, tmp_path: Path) -> None:
+    """The windows of a batch recording have different positions, so each is a job. The evaluation is as usual."""
+    record(tmp_path, "mast", **{"heimdall:truth_sigma_m": 12.5})
+    record(tmp_path, "tour", samples=2)
+    tour, places = json.loads((tmp_path / "tour.sigmf-meta").read_text()), [[-7.5, -45.25], [0.00001, 45.0]]
+    tour["annotations"] = [
+        {
+            "core:sample_start": start,
+            "core:sample_count": 500,
+            "heimdall:truth": {"type": "Point", "coordinates": place},
+        }
+        for start, place in zip((0, 500), places, strict=True)
+    ]
+    (tmp_path / "tour.sigmf-meta").write_text(json.dumps(tour))
+    ran = await evaluate(tmp_path, "--beacons", "--concurrency", "1", "--json")
+    assert (ran.exit_code, "HEIMDALL_TRUTH_USERS" in ran.stderr) == (0, True), ran.output
+    assert [json.loads(job.headers["truth"])["coordinates"] for job in worker.jobs] == [TURIN, *places]
+    assert [job.headers.get("heimdall-truth-sigma-m") for job in worker.jobs] == ["12.5", None, None]
+    assert {(job.user_id, len(job.body)) for job in worker.jobs} == {("guest", 1000)}
+    scenes = json.loads(ran.stdout)["scenes"]
+    assert [(scene["name"], scene["sample"]) for scene in scenes] == [("mast", 0), ("tour", 0), ("tour", 1)]
+
+
+async def test_beacons_are_refused_if_no_worker_would_get_them(evaluate: Evaluate, dataset: Path) -> None:
+    """The option must not be ignored."""
+    for arguments in ([dataset, "--local"], [dataset, "--model", "builtin"], [dataset / "drive-0.sigmf-meta"]):
+        ran = await evaluate(*arguments, "--beacons")
+        assert (ran.exit_code, "--beacons " in ran.stderr) == (2, True)
+
+
 @pytest.mark.slow
 async def test_documented_commands_run(
     evaluate: Evaluate, worker: FakeWorker, dataset: Path, monkeypatch: pytest.MonkeyPatch

@@ -31,6 +31,7 @@ from worker.feedback.truths import Truths
 from worker.rollout.contradiction import difference
 from worker.rollout.plan import Rollout, trial_started_ms
 from worker.rollout.trial import Observation, Timing
+from worker.rollout.verdict import PROVING_JOBS
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.evidence import EvidenceStore
 from worker.telemetry.metrics import Metrics
@@ -40,11 +41,6 @@ log = structlog.get_logger(__name__)
 
 FIRST_SAMPLES: Final = 300
 """Number of a candidate's first samples that are all compared, however busy the worker is: enough for a judgement."""
-PROVING_JOBS: Final = 10
-"""Number of jobs that a canary must have answered in this process before it is run on production's jobs too.
-
-A canary that crashes the process is found out only on its own jobs. It must not crash it again and again on others.
-"""
 TIME_SHARE: Final = 0.1
 """Share of the time that later comparisons may take. A shadow takes more while the worker has nothing else to do."""
 WAITING_BYTES: Final = 64 << 20
@@ -127,7 +123,8 @@ class Examiner:
             progress = self._progress_of(canary, production)
             chosen = [computed for computed in located if computed.job.version is canary]
             progress.answered += len(chosen)
-            if progress.answered >= PROVING_JOBS:
+            is_also_shadow = rollout.shadow is not None and rollout.shadow.label == canary.label
+            if progress.answered >= PROVING_JOBS and not is_also_shadow:  # The shadow gets them anyway.
                 chosen += [computed for computed in answered if computed.job.first_attempt is None]
             self._take(chosen, canary, progress, has_time=has_rested)
         if (shadow := rollout.shadow) is not None:

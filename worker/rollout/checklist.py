@@ -4,7 +4,7 @@ docs/rollout-reference.md, "The checklist", explains each point.
 """
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, NamedTuple
 
@@ -119,7 +119,7 @@ def _points(evidence: Evidence) -> list[Point]:
     trial = (evidence.comparison and evidence.comparison.trial) or TrialFigures()
     beacons = [_beacon_error(trial), _beacon_coverage(trial)]
     agreement = list(_agreement(evidence.comparison))
-    lacking = _lacking_proof(trial)
+    lacking = lacking_proof(trial)
     is_proven = lacking is None and all(point.state == "pass" for point in beacons)
     if is_proven and (evidence.expects_change or _is_more_accurate(trial)):
         agreement = [
@@ -144,13 +144,13 @@ def _points(evidence: Evidence) -> list[Point]:
     ]
 
 
-def verdict_of(points: list[Point]) -> Verdict:
+def verdict_of(points: Iterable[Point]) -> Verdict:
     """Return the verdict on a version. One failed point decides, however much other evidence is lacking."""
     states = {point.state for point in points}
     return "fail" if "fail" in states else "too little evidence" if "unknown" in states else "pass"
 
 
-def _lacking_proof(trial: TrialFigures) -> str | None:
+def lacking_proof(trial: TrialFigures) -> str | None:
     """Say why the beacons cannot vouch for the version where it differs from production, or return None if they can."""
     if trial.beacons is None or trial.beacon_fixes < BEACON_FIXES or trial.beacon_places < PLACES:
         return (

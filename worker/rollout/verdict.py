@@ -10,6 +10,11 @@ CANARY_FAILURES: Final = 5
 
 A failure counts only if the production model found a fix for the same item.
 """
+PROVING_JOBS: Final = 10
+"""Number of jobs that a canary must have answered in this process before it is run on production's jobs too.
+
+A canary that crashes the process is found out only on its own jobs. It must not crash it again and again on others.
+"""
 
 MOSTLY: Final = 0.5
 FAULTY_BATCHES: Final = 3

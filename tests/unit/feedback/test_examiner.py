@@ -152,6 +152,14 @@ async def test_a_canary_is_compared_on_its_own_jobs_and_on_those_of_production(d
     assert figures["compute_ratio"] > 0
 
 
+async def test_a_canary_that_is_also_the_shadow_counts_each_job_once(desk, production, candidate, monkeypatch):
+    """`model judge` advises both roles for a canary that gets no session."""
+    monkeypatch.setattr(examiner, "PROVING_JOBS", 0)
+    desk.offer(answered(production, sigmf_message(1)), Rollout(production, candidate, 10.0, replace(candidate)))
+    await desk.idle()
+    assert desk.figures(candidate)["compared_count"] == 1
+
+
 @pytest.mark.parametrize("role", ["canary", "shadow"])
 async def test_a_busy_worker_compares_the_first_jobs_and_then_some(desk, production, candidate, monkeypatch, role):
     """After a comparison that took a second, it rests for nine. Only an idle worker's shadow does not."""

@@ -1,6 +1,7 @@
 """Collect what the registry and the workers know about model versions, and judge a version by it. All calls block."""
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -9,10 +10,11 @@ from aio_pika.exceptions import AMQPError
 from heimdall.amqp.control import Replies, open_fleet
 from heimdall.commands.common.messages import silence_amqp
 from heimdall.errors import BrokerUnreachable, reason_of
-from heimdall.wire.control import Rollback, VersionFigures
+from heimdall.wire.control import ComparisonFigures, Rollback, TrialFigures, VersionFigures
 from worker.commands.ctl.execution import carry_out
 from worker.commands.ctl.order import Order
 from worker.commands.ctl.status import parts_of, rollbacks_of
+from worker.rollout.advice import Traffic, advice
 from worker.rollout.checklist import Evidence, Point, check
 from worker.rollout.older_workers import check_without_record
 from worker.rollout.plan import VersionRecord, is_change_expected, rollback_of
@@ -54,18 +56,21 @@ class FleetFigures:
 
     def judge(self, record: VersionRecord, production: str) -> list[Point]:
         """Apply the checklist to a version. Comparisons with another production version than this one do not count."""
-        comparisons = [
-            figures.comparison
-            for report in self.reports(record.version)
-            if (figures := report.get(record.version)) and figures.comparison
-        ]
-        comparisons = [comparison for comparison in comparisons if comparison.production == production]
+        comparisons = self._comparisons(record.version, production)
         ours, theirs = (summarise(version, self.reports(version)) for version in (record.version, production))
         p95_ms = ours["latency_p95_ms"] if (ours["job_count"] or 0) >= _JOBS_FOR_P95 else None
         evidence = Evidence(fullest_trial(comparisons), self.rollback(record), is_change_expected(record), p95_ms)
         if evidence.comparison or not comparisons:
             return check(evidence)
         return check_without_record(evidence, comparisons, ours, theirs)
+
+    def advice(self, version: str, production: str, points: Sequence[Point]) -> str | None:
+        """Return what the team can do if these points give too little evidence, or else None."""
+        comparison = fullest_trial(self._comparisons(version, production))
+        parts = [part for reply in self.replies.values() for part in parts_of(reply).items()]
+        jobs = [report[version].jobs for report in self.reports(version) if version in report]
+        traffic = Traffic(version, frozenset(role for role, served in parts if served == version), max(jobs, default=0))
+        return advice(points, (comparison and comparison.trial) or TrialFigures(), traffic)
 
     def without_trials(self, version: str) -> list[str]:
         """Return a warning for each worker that compares a version, but adds nothing to its trial's record."""
@@ -74,6 +79,10 @@ class FleetFigures:
             for instance, reply in sorted(self.replies.items())
             if (figures := (reply.figures or {}).get(version)) and figures.comparison and not figures.comparison.trial
         ]
+
+    def _comparisons(self, version: str, production: str) -> list[ComparisonFigures]:
+        found = [figures.comparison for report in self.reports(version) if (figures := report.get(version))]
+        return [comparison for comparison in found if comparison and comparison.production == production]
 
 
 def fleet_figures(url: str, name: str) -> FleetFigures:

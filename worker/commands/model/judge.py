@@ -27,7 +27,12 @@ class JudgedPoint(BaseModel):
 
 
 class Judgement(BaseModel):
-    """The output of `heimdall model judge --json`. `warnings` names the workers missing from the evidence."""
+    """The output of `heimdall model judge --json`.
+
+    Attributes:
+        warnings: the workers that are missing from the evidence.
+        advice: how to get more evidence, if there is too little.
+    """
 
     name: str
     version: str
@@ -35,6 +40,7 @@ class Judgement(BaseModel):
     verdict: Verdict
     points: list[JudgedPoint]
     warnings: list[str]
+    advice: str | None = None
 
 
 def judge_version(tracking_uri: str, name: str, version: str, amqp_url: str) -> Judgement:
@@ -60,16 +66,19 @@ def judge_version(tracking_uri: str, name: str, version: str, amqp_url: str) -> 
         verdict=verdict_of(points),
         points=[JudgedPoint(**point._asdict()) for point in points],
         warnings=fleet.warnings + fleet.without_trials(version),
+        advice=fleet.advice(version, production, points),
     )
 
 
 def show(judgement: Judgement, console: Console) -> None:
-    """Print each point, and then the verdict."""
+    """Print each point, any advice, and then the verdict."""
     width = max(len(point.name) for point in judgement.points)
     for point in judgement.points:
         state = Text(f"{point.state:7}", _STYLES[point.state])
         console.print(Text.assemble(state, f"  {point.name:{width}}  {printable(point.detail)}"), soft_wrap=True)
     show_warnings(map(printable, judgement.warnings), console)
+    if judgement.advice is not None:
+        console.print(Text(f"\n{judgement.advice}"), soft_wrap=True)
     console.print(
         f"\nversion {judgement.version} against production (version {judgement.production}): {judgement.verdict}"
     )

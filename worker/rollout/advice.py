@@ -1,0 +1,53 @@
+"""What a team can do about a verdict of "too little evidence". Waiting is advised only where it can help."""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from heimdall.wire.control import TrialFigures
+from worker.rollout.checklist import PLACES, SAMPLES, Point, lacking_proof, verdict_of
+from worker.rollout.verdict import PROVING_JOBS
+
+_SEND_BEACONS: Final = (
+    "send labelled recordings with `heimdall evaluate FOLDER --beacons`, as one of the workers' HEIMDALL_TRUTH_USERS"
+)
+
+
+class Traffic(NamedTuple):
+    """How a version gets its jobs.
+
+    Attributes:
+        roles: its roles in the running workers.
+        canary_jobs: the largest number of jobs that it has answered in one worker process.
+    """
+
+    version: str
+    roles: frozenset[str]
+    canary_jobs: int
+
+
+def advice(points: Sequence[Point], trial: TrialFigures, traffic: Traffic) -> str | None:
+    """Say what evidence is missing and how to get it. A version that passes or fails needs no advice."""
+    if verdict_of(points) != "too little evidence":
+        return None
+    unknown, version = {point.name for point in points if point.state == "unknown"}, traffic.version
+    if not traffic.roles:
+        return (
+            f"No worker that answered runs version {version}, so waiting will not help. Start a trial with `heimdall "
+            f"ctl shadow {version}` or `heimdall ctl canary {version} --weight 10`, or else check the workers."
+        )
+    if "samples" in unknown and traffic.roles == {"canary"} and traffic.canary_jobs < PROVING_JOBS:
+        return (
+            f"A worker compares production's jobs only after the canary has answered {PROVING_JOBS} there, and it has "
+            f"answered at most {traffic.canary_jobs}. Jobs go to it by session, so with few sessions, it may never get "
+            f"one. If jobs are arriving, raise its --weight, or run `heimdall ctl shadow {version}`."
+        )
+    if "samples" in unknown or unknown == {"latency"}:
+        return f"Wait until {SAMPLES} samples have been compared and some timed, or {_SEND_BEACONS}."
+    if "places" in unknown:
+        return (
+            f"The jobs come from too few places. Waiting helps only if transmitters move, or new ones appear. "
+            f"Otherwise, {_SEND_BEACONS}; they must be from {PLACES} places. If no other places matter, decide by the "
+            f"points above, and run `heimdall ctl promote {version}`, which needs no pass."
+        )
+    lacking = lacking_proof(trial) or "they must be spread more evenly over the places"
+    return f"Waiting will not help, because only beacons can decide: {lacking}. To add some, {_SEND_BEACONS}."

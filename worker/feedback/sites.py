@@ -14,6 +14,11 @@ MAX_NAMESAKES: Final = 4
 """Number of sites for one name. Beyond it, the nearest is taken, so that moving networks cannot fill the memory."""
 TURNS_S: Final = 3600.0
 """Networks with the same names take turns if each comes back within this time. Moving one to and fro takes longer."""
+RETURNS: Final = 20
+"""Number of such returns that show networks sending side by side. A few old jobs among the live ones cause fewer.
+
+It is less than the 30 jobs that a first alert needs, so that the alert has the position.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -24,14 +29,29 @@ class Site:
         position_m: where it was last seen.
         first_position_deg: where it was first seen, as latitude and longitude.
         last_peers: the sites of its last job.
-        shown_until: the monotonic time until which it keeps a label while a namesake is in use.
+        returns: how often in a row it has come back after a namesake's job, each time within `TURNS_S`.
+        first_return_at, last_return_at: the monotonic times of those returns.
     """
 
     name: str
     position_m: Point
     first_position_deg: tuple[float, float]
     last_peers: frozenset["Site"] = frozenset()
-    shown_until: float = -math.inf
+    returns: int = 0
+    first_return_at: float = -math.inf
+    last_return_at: float = -math.inf
+
+    def note_return(self, now: float) -> None:
+        """Record that its network is back where it was."""
+        if now > self.last_return_at + TURNS_S:
+            self.returns, self.first_return_at = 0, now
+        self.returns, self.last_return_at = self.returns + 1, now
+
+    def takes_turns(self, now: float) -> bool:
+        """Return whether it sends beside a namesake. That ends after a pause as long as the turns have lasted."""
+        if self.returns < RETURNS:
+            return False
+        return now <= self.last_return_at + min(TURNS_S, self.last_return_at - self.first_return_at)
 
 
 class Sites:
@@ -60,8 +80,8 @@ class Sites:
             site.position_m, site.last_peers = reading.position_m, peers
             if site in self._by_name.get(site.name, ()) and site is not self._last_seen[site.name]:
                 self._last_seen[site.name] = site
-                if unmoved:  # Its network is back where it was.
-                    site.shown_until = now + TURNS_S
+                if unmoved:
+                    site.note_return(now)
         return sites
 
     def add(self, site: Site) -> None:
@@ -82,7 +102,7 @@ class Sites:
         A site that its network has left gets an empty label, so that a portable network keeps its names.
         """
         labels = dict.fromkeys(self._by_name.get(name, ()), "")
-        in_use = [site for site in labels if site is self._last_seen[name] or now < site.shown_until]
+        in_use = [site for site in labels if site is self._last_seen[name] or site.takes_turns(now)]
         if len(in_use) == 1:
             return labels | {in_use[0]: name}
         for number, site in enumerate(in_use, start=1):

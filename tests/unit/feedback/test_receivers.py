@@ -297,10 +297,30 @@ def test_a_network_that_moves_keeps_its_names_and_is_not_missed(stops_km, stay_s
     assert desk.metrics.render().count(b"\nheimdall_receiver_") == 11 * 4
 
 
+@pytest.mark.parametrize(("old_jobs", "at_once"), [(3, 3), (3, 1), (15, 1), (200, 50)])
+def test_old_jobs_of_a_moved_network_do_not_change_its_names(old_jobs, at_once):
+    """They arrive among the live jobs. A query by name must have a series all the time."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    for east_km in [0] * 40 + [30] * 40 + ([0] * at_once + [30] * 5) * (old_jobs // at_once) + [30] * 40:
+        desk.now += 1
+        assert desk.watch([network_scene(rng, east_km)]) == set()
+        assert list(desk.health.figures()) == ["rx1", "rx2", "rx3", "rx4"]
+
+
+def test_names_are_plain_again_soon_after_a_long_backfill():
+    """While its jobs alternate with the live ones for a minute, two networks do send side by side."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    for stops_km, shown in (([0, 30] * 30, 8), ([30] * 90, 4)):
+        for east_km in stops_km:
+            desk.now += 1
+            desk.watch([network_scene(rng, east_km)])
+        assert len(desk.health.figures()) == shown
+
+
 def test_names_are_plain_again_once_networks_stop_taking_turns():
     """The network that has fallen silent is not missed in the other's jobs."""
     desk, rng = Desk(), np.random.default_rng(0)
-    desk.watch([network_scene(rng, 0 if number % 9 else 2) for number in range(4 * BLOCK_JOBS)])
+    desk.watch([network_scene(rng, 0 if number % 4 else 2) for number in range(4 * BLOCK_JOBS)])
     for shown in (8, 4):
         assert desk.watch([network_scene(rng, 2) for _ in range(BLOCK_JOBS)]) == set()
         assert len(desk.health.figures()) == shown

@@ -1,9 +1,9 @@
 """Merge the workers' figures of each receiver, and lay them out for `heimdall top`."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import fmean
-from typing import Final
+from typing import Final, NamedTuple
 
 from heimdall.wire.control import CommandReply, ReceiverFigures
 from heimdall.wire.text import printable
@@ -14,21 +14,27 @@ SHOWN: Final = 20
 _AVERAGED: Final = ("takes_part", "detects", "excluded", "level_db", "residual_ns")
 
 
-def merged(replies: Iterable[CommandReply]) -> dict[str, ReceiverFigures]:
-    """Return the fleet's figures of each receiver, faulty receivers first. A fault counts if any worker finds it.
+class Receiver(NamedTuple):
+    """A receiver's name, and the model whose workers know it. Each model's receivers are judged separately."""
 
-    If the workers of several models know the same name, each model's receiver is listed as `name (model)`.
-    """
-    reports: dict[str, dict[str | None, list[ReceiverFigures]]] = defaultdict(dict)
+    name: str
+    model: str | None
+
+
+def merged(replies: Iterable[CommandReply]) -> dict[Receiver, ReceiverFigures]:
+    """Return the fleet's figures of each receiver, faulty receivers first. A fault counts if any worker finds it."""
+    reports: dict[Receiver, list[ReceiverFigures]] = defaultdict(list)
     for reply in replies:
         for name, figures in (reply.receivers or {}).items():
-            reports[name].setdefault(reply.model_name, []).append(figures)
-    fleet = {
-        name if len(by_model) == 1 else f"{name} ({model})": _merge(parts)
-        for name, by_model in reports.items()
-        for model, parts in by_model.items()
-    }
-    return dict(sorted(fleet.items(), key=lambda entry: (not entry[1].faults, entry[0])))
+            reports[Receiver(name, reply.model_name)].append(figures)
+    fleet = {receiver: _merge(parts) for receiver, parts in reports.items()}
+    return dict(sorted(fleet.items(), key=lambda entry: (not entry[1].faults, entry[0].name, entry[0].model or "")))
+
+
+def titled(fleet: Mapping[Receiver, ReceiverFigures]) -> dict[str, ReceiverFigures]:
+    """Name the receivers for the screen. One whose name several models know is shown as `name (model)`."""
+    models = Counter(receiver.name for receiver in fleet)
+    return {name if models[name] == 1 else f"{name} ({model})": figures for (name, model), figures in fleet.items()}
 
 
 def _merge(parts: Sequence[ReceiverFigures]) -> ReceiverFigures:

@@ -24,7 +24,7 @@ from worker.amqp.prefetch import MOST_CONSUMERS
 from worker.amqp.topology import DEAD
 from worker.commands.ctl.status import SHARED_NAME, difference, parts_of, rollbacks_of
 from worker.commands.top.figures import Reading, WorkerRates, figures, read_metrics
-from worker.commands.top.receivers import merged
+from worker.commands.top.receivers import Receiver, merged
 
 _TIMEOUT: Final = aiohttp.ClientTimeout(total=5.0)
 
@@ -84,7 +84,7 @@ class View:
     workers: list[WorkerFigures]
     problems: list[str]
     rollbacks: Sequence[Rollback] = ()
-    receivers: Mapping[str, ReceiverFigures] = field(default_factory=dict)
+    receivers: Mapping[Receiver, ReceiverFigures] = field(default_factory=dict)
     slow: Mapping[str, Slowness] = field(default_factory=dict)
     unanswered: int = 0
     overloaded: Mapping[str, Overload] = field(default_factory=dict)
@@ -107,7 +107,10 @@ class View:
             ],
             "problems": self.problems,
             "rollbacks": [rollback.model_dump() for rollback in self.rollbacks],
-            "receivers": [{"receiver": name, **health.model_dump()} for name, health in self.receivers.items()],
+            "receivers": [
+                {"receiver": name, "model": model, **health.model_dump()}
+                for (name, model), health in self.receivers.items()
+            ],
             "slow": [{"worker": name, **slowness.model_dump()} for name, slowness in self.slow.items()],
             "unanswered": self.unanswered,
             "overloaded": [{"worker": name, **overload.model_dump()} for name, overload in self.overloaded.items()],

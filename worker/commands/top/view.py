@@ -27,7 +27,7 @@ def render(view: View, width: int | None = None) -> RenderableType:
     """
     parts: list[RenderableType] = [*_queues(view.queues), _line("")]
     parts += _workers(view.workers, width) if view.workers else [_line("no worker answers", "bold red")]
-    parts += _receivers(view.receivers)
+    parts += _receivers(receivers.titled(view.receivers))
     parts += [Text(str(rollback), "yellow") for rollback in view.rollbacks]  # Wrapped: the reason comes last.
     parts += [Text(f"{printable(name)}: {slowness}", "yellow") for name, slowness in view.slow.items()]
     parts += [Text(f"{printable(name)}: {load}: add workers", "bold red") for name, load in view.overloaded.items()]

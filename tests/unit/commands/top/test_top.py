@@ -11,8 +11,8 @@ from heimdall.wire.control import CommandReply, ReceiverFigures
 from worker.commands.top import cli
 from worker.commands.top.cli import app
 from worker.commands.top.figures import figures, histogram_quantile, read_metrics
-from worker.commands.top.receivers import merged
-from worker.commands.top.sources import _joined
+from worker.commands.top.receivers import merged, titled
+from worker.commands.top.sources import View, _joined
 from worker.telemetry.metrics import Metrics
 
 
@@ -154,7 +154,7 @@ def test_histograms_are_summed_over_model_versions() -> None:
 
 
 def test_receivers_of_two_models_are_not_merged_by_name():
-    """The workers of one model are merged, and a name that only one model knows stays as it is."""
+    """The workers of one model are merged, and only the screen adds the model to a name."""
 
     def reply(model, **detects):
         unknown = dict.fromkeys(("takes_part", "excluded", "level_db", "residual_ns"))
@@ -164,4 +164,10 @@ def test_receivers_of_two_models_are_not_merged_by_name():
         return CommandReply.model_construct(model=model, serving=[], receivers=receivers)
 
     fleet = merged([reply("uhf", rx1=1.0, rx2=1.0), reply("uhf", rx1=0.5), reply("vhf", rx1=0.0)])
-    assert {name: figures.detects for name, figures in fleet.items()} == {"rx1 (uhf)": 0.75, "rx1 (vhf)": 0, "rx2": 1}
+    listed = View([], [], [], receivers=fleet).document()["receivers"]
+    assert [(entry["receiver"], entry["model"], entry["detects"]) for entry in listed] == [
+        ("rx1", "uhf", 0.75),
+        ("rx1", "vhf", 0),
+        ("rx2", "uhf", 1),
+    ]
+    assert list(titled(fleet)) == ["rx1 (uhf)", "rx1 (vhf)", "rx2"]

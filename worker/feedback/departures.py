@@ -6,7 +6,8 @@ jobs at a time, and compared with the past in each of three ways that the traffi
 
 - *Across regions*, if the block's transmitters are spread over the network. The scatter between regions sets the limit.
 - *In place*, if they are where they were before, and the other receivers' figures have stayed as they were.
-- *Over several blocks*, for any traffic. Only a large change counts, and only for figures that have such a limit.
+- *Over several blocks*, for any traffic. Only a large change counts, and only for figures that have such a limit. One
+  place cannot tell an obstacle from a fault, so the change must show between several stops, or at one that is known.
 
 A share that is the same anywhere is simply compared with its past, whatever the other receivers do.
 
@@ -29,10 +30,22 @@ PAST_BLOCKS: Final = 24
 PAST_INTERVAL_S: Final = 3600.0
 """The past consists of the first ordinary blocks, and later of one block per hour.
 
-It thus spans a day, so that a slow drift shows too.
+It thus spans a day, so that a slow drift shows too. A block from a new stop is added at once if there are too few.
 """
 LASTING_BLOCKS: Final = 7
 """Number of blocks whose median must show a lasting change. A walker leaves a receiver's vicinity sooner."""
+STOPS: Final = 3
+"""Number of stops, on each side of the comparison, that must show a lasting change. Two may lie behind one wall.
+
+A *stop* is a set of blocks whose transmitters are mostly at the same places. The fixes of a transmitter at rest scatter
+over several places, so counting those would not do.
+"""
+_MIN_PAST_STOPS: Final = 2
+"""A past with fewer than `STOPS` will do if all its stops show the change. A slow walker leaves no more at first."""
+_SAME_STOP: Final = 0.5
+"""Share of their readings that two blocks of one stop have at the same places. A block that spans a move joins one."""
+_CONFIRMING: Final = 2 / 3
+"""Share of the limit that each of those stops must show. Shadowing hides a part of a real loss at some of them."""
 _MIN_PAST_BLOCKS: Final = 3
 _MIN_PAST_BLOCKS_ANYWHERE: Final = 2
 """Readings that do not vary with the place need a shorter past. A receiver may drop out soon after a restart."""
@@ -99,11 +112,21 @@ class _Reading(NamedTuple):
 
 
 class _Block(NamedTuple):
-    """The averages of a block's readings, or of several blocks: per place, per region, and of all."""
+    """The averages of a block's readings, or of several blocks: per place, per region, and of all.
+
+    Attributes:
+        visits: the number of readings at each place, or of blocks.
+    """
 
     places: dict[Hashable, float]
     regions: dict[Hashable, float]
     overall: float
+    visits: Counter[Hashable]
+
+    def is_apart_from(self, other: "_Block") -> bool:
+        """Return whether the blocks are from different stops."""
+        shared = (self.visits & other.visits).total()
+        return shared < _SAME_STOP * min(self.visits.total(), other.visits.total())
 
 
 class _Comparison(NamedTuple):
@@ -130,6 +153,8 @@ class History:
     _readings: list[_Reading] = field(default_factory=list)
     _recent: deque[_Block] = field(default_factory=lambda: deque(maxlen=LASTING_BLOCKS))
     _blocks: deque[_Block] = field(default_factory=lambda: deque(maxlen=PAST_BLOCKS))
+    _stops: deque[_Block] = field(default_factory=lambda: deque(maxlen=STOPS))
+    """The last block of each of the last stops, however long ago that was."""
     _past: _Block | None = None
     _familiar: set[Hashable] = field(default_factory=set)
     _extended_at: float = 0.0
@@ -156,7 +181,10 @@ class History:
         self.least = median(each.least for each in readings)
         places = self._averages((each.where.place, each.in_place) for each in readings)
         regions = self._averages((each.where.region, each.value) for each in readings)
-        self._recent.append(_Block(places, regions, self._average([each.value for each in readings])))
+        visits = Counter(each.where.place for each in readings)
+        block = _Block(places, regions, self._average([each.value for each in readings]), visits)
+        self._recent.append(block)
+        self._stops = deque([*filter(block.is_apart_from, self._stops), block], maxlen=STOPS)
         self._power = fmean(each.in_place for each in readings)
         self._lowest_power = self._power if self.departure is None else min(self._lowest_power, self._power)
 
@@ -200,7 +228,11 @@ class History:
         if len(self._recent) < LASTING_BLOCKS or len(earlier) < _MIN_PAST_BLOCKS:
             return None
         change = median(block.overall for block in self._recent) - median(block.overall for block in earlier)
-        return _Comparison(change, self.figure.lasting[change > 0] * self.least)
+        limit, direction = self.figure.lasting[change > 0] * self.least, math.copysign(1.0, change)
+        if self.departure is None and abs(change) > limit:
+            confirmed = max(self._at_known_stops(earlier, direction), self._between_stops(earlier, direction))
+            return _Comparison(change, limit) if confirmed > _CONFIRMING * limit else None
+        return _Comparison(change, limit)
 
     def begin_fault(self, amount: float) -> None:
         """Record a fault. The recent blocks that already showed it leave the past."""
@@ -218,13 +250,35 @@ class History:
         """Add the last block to the past, if it is ordinary and due."""
         if self.is_same_anywhere and self._recent[-1].overall <= self.least:
             return  # No fall could show against such a past, even after the receiver has come back.
-        if self.departure is None and (len(self._blocks) < FIRST_BLOCKS or now >= self._extended_at + PAST_INTERVAL_S):
+        is_due = len(self._blocks) < FIRST_BLOCKS or now >= self._extended_at + PAST_INTERVAL_S
+        if self.departure is None and (is_due or self._is_lacking_stop()):
             self._extended_at = now
             self._set_past([*self._blocks, self._recent[-1]])
+
+    def _is_lacking_stop(self) -> bool:
+        """Return whether the last block is from a new stop, of which the past has too few."""
+        return all(map(self._recent[-1].is_apart_from, self._blocks)) and len(_one_per_stop(self._blocks)) < STOPS
+
+    def _at_known_stops(self, earlier: Sequence[_Block], direction: float) -> float:
+        """Return the change in this direction that most recent blocks show against past ones with the same places."""
+        changes = []
+        for block in self._recent:
+            same = [past.overall for past in earlier if not block.is_apart_from(past)]
+            changes.append(direction * (block.overall - median(same)) if len(same) >= _MIN_PAST_BLOCKS else 0.0)
+        return median(changes)
+
+    def _between_stops(self, earlier: Sequence[_Block], direction: float) -> float:
+        """Return the change in this direction that separates `STOPS` recent stops from as many past ones."""
+        recent = sorted(direction * block.overall for block in _one_per_stop([*self._stops, *self._recent]))
+        past = sorted(direction * block.overall for block in _one_per_stop(earlier))
+        if len(recent) < STOPS or len(past) < _MIN_PAST_STOPS:
+            return 0.0
+        return recent[-STOPS] - max(past[:STOPS])
 
     def _forget_recent(self) -> None:
         """Keep the blocks from before a change out of the next comparison over blocks."""
         self._recent = deque([self._recent[-1]], maxlen=LASTING_BLOCKS)
+        self._stops = deque(self._recent, maxlen=STOPS)
 
     def _before_recent(self) -> list[_Block]:
         return [block for block in self._blocks if not any(block is recent for recent in self._recent)]
@@ -236,8 +290,8 @@ class History:
             return
         places = self._averages(entry for block in self._blocks for entry in block.places.items())
         regions = self._averages(entry for block in self._blocks for entry in block.regions.items())
-        self._past = _Block(places, regions, math.nan)
         visits = Counter(place for block in self._blocks for place in block.places)
+        self._past = _Block(places, regions, math.nan, visits)
         self._familiar = {place for place, count in visits.items() if count >= needed}
 
     def _averages(self, readings: Iterable[tuple[Hashable, float]]) -> dict[Hashable, float]:
@@ -248,6 +302,15 @@ class History:
 
     def _average(self, values: Sequence[float]) -> float:
         return median(values) if self.figure.has_outliers else fmean(values)
+
+
+def _one_per_stop(blocks: Sequence[_Block]) -> list[_Block]:
+    """Return the last block of each stop."""
+    chosen: list[_Block] = []
+    for block in reversed(blocks):
+        if all(map(block.is_apart_from, chosen)):
+            chosen.append(block)
+    return chosen
 
 
 def judge_block(histories: Iterable[History], now: float) -> None:

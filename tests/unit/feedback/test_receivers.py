@@ -141,6 +141,35 @@ def test_a_loss_stays_named_while_the_transmitter_is_too_far_away_to_show_it():
     assert desk.faults() == {}
 
 
+def rest(rng, stop, count, kind, change=0.0):
+    """Yield scenes of a transmitter at rest, whose fixes scatter over four places. Receiver a is off by `change`."""
+    for _ in range(count):
+        values = rng.normal(0, 0.5, 6) + np.eye(6)[0] * change
+        readings = [
+            Reading(name, (1000.0, 0.0, 0.0), False, True, False, None, None)._replace(**{kind: value})
+            for name, value in zip("abcdef", values.tolist(), strict=True)
+        ]
+        yield Scene((0.0, 0.0, 0.0), 0.2, (0, 10 * stop + rng.integers(2), rng.integers(2), 0), False, readings)
+
+
+@pytest.mark.parametrize(("kind", "change"), [("residual_ns", 10.0), ("level_db", -25.0)])
+@pytest.mark.parametrize("blocked", [{0}, {2}, {2, 3}], ids=str)
+def test_an_obstacle_at_a_stop_is_no_fault(kind, change, blocked):
+    """It may be in the past or in the present. Moves do not coincide with the ends of blocks."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    for stop, count in enumerate((310, 130, 225, 140)):
+        assert desk.watch(rest(rng, stop, count, kind, change * (stop in blocked))) == set()
+
+
+@pytest.mark.parametrize(("kind", "change", "fault"), [("residual_ns", 10.0, "timing"), ("level_db", -25.0, "level")])
+def test_a_change_that_lasts_for_three_stops_is_a_fault(kind, change, fault):
+    """The transmitter spent the worker's first 300 jobs at one stop, so the past must take in later ones."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    assert desk.watch(*(rest(rng, stop, count, kind) for stop, count in enumerate((310, 70, 70)))) == set()
+    assert desk.watch(*(rest(rng, stop, 130, kind, change) for stop in (3, 4))) == set()
+    assert desk.watch(rest(rng, 5, 130, kind, change)) == {("a", fault)}
+
+
 def faded(seed, count, losses_db):
     """Yield scenes of six fixed transmitters under 2 dB of fading. The fix is a centroid, which a loss shifts."""
     layout, rng = np.random.default_rng(seed), np.random.default_rng([seed, len(losses_db)])

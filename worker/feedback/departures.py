@@ -77,6 +77,8 @@ _REGAINED: Final = 0.75
 """Share of a loss that a quiet receiver's power must regain. On real walks, a deaf one's varies by more than half."""
 _ECHO: Final = 0.6
 """One faulty receiver shifts the fix, and so the others' figures. Changes below this share of the largest are that."""
+_SOURCE_SHARE: Final = 0.25
+"""Share of a block's readings that must depend on a faulty receiver for it to shift their median much."""
 
 
 class Figure(NamedTuple):
@@ -98,10 +100,15 @@ class Figure(NamedTuple):
 
 
 class Where(NamedTuple):
-    """Where a transmitter is. Readings at one place repeat, and those of different regions are independent."""
+    """Where a transmitter is. Readings at one place repeat, and those of different regions are independent.
+
+    Attributes:
+        sources: the receivers on which the reading depends, because it is measured against them or their fix.
+    """
 
     place: Hashable
     region: Hashable
+    sources: frozenset[Hashable] = frozenset()
 
 
 class _Reading(NamedTuple):
@@ -136,20 +143,24 @@ class _Comparison(NamedTuple):
     limit: float
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class History:
     """One figure of one receiver.
 
     Attributes:
+        receiver: whose figure it is, as named in `Where.sources`.
         departure: by how much the figure has departed from the past, or None if there is no fault.
         least: the smallest change that matters, as of the last block.
         is_same_anywhere: set by the caller while this is a share whose fall no movement of a transmitter explains.
+        sources: for each receiver, the share of the last block's readings that depend on it.
     """
 
     figure: Figure
+    receiver: Hashable = None
     departure: float | None = None
     least: float = 0.0
     is_same_anywhere: bool = False
+    sources: dict[Hashable, float] = field(default_factory=dict)
     _readings: list[_Reading] = field(default_factory=list)
     _recent: deque[_Block] = field(default_factory=lambda: deque(maxlen=LASTING_BLOCKS))
     _blocks: deque[_Block] = field(default_factory=lambda: deque(maxlen=PAST_BLOCKS))
@@ -185,8 +196,20 @@ class History:
         block = _Block(places, regions, self._average([each.value for each in readings]), visits)
         self._recent.append(block)
         self._stops = deque([*filter(block.is_apart_from, self._stops), block], maxlen=STOPS)
+        self.sources = defaultdict(float)
+        for sources, count in Counter(each.where.sources for each in readings).items():
+            for source in sources:
+                self.sources[source] += count / len(readings)
         self._power = fmean(each.in_place for each in readings)
         self._lowest_power = self._power if self.departure is None else min(self._lowest_power, self._power)
+
+    def depends_on(self, other: "History") -> bool:
+        """Return whether a fault of the other receiver could have shifted the last block."""
+        return self.sources.get(other.receiver, 0.0) >= _SOURCE_SHARE
+
+    def is_beside(self, other: "History") -> bool:
+        """Return whether the last blocks of both are from the same network."""
+        return not self.sources.keys().isdisjoint(other.sources)
 
     @property
     def may_hide_loss(self) -> bool:
@@ -319,25 +342,27 @@ def judge_block(histories: Iterable[History], now: float) -> None:
     complete = [history for history in everyone if history.is_complete]
     for history in complete:
         history.close_block()
-    in_place = {index: change for index, history in enumerate(complete) if (change := history.in_place()) is not None}
+    in_place = {history: change for history in complete if (change := history.in_place()) is not None}
     found = {}
-    for index, history in enumerate(complete):
-        comparisons = list(_comparisons(history, index, in_place))
+    for history in complete:
+        comparisons = list(_comparisons(history, in_place))
         if history.departure is None:
             if (amount := _departure(comparisons, history.figure)) is not None:
-                found[index] = amount
+                found[history] = amount
         elif _has_recovered(comparisons, history.departure) and not history.may_hide_loss:
             history.end_fault()
-    largest = max(map(abs, [*found.values(), *(history.departure or 0.0 for history in everyone)]), default=0.0)
-    for index, history in enumerate(complete):
-        if index not in found:
+    faults = found | {history: history.departure for history in everyone if history.departure is not None}
+    for history in complete:
+        if history not in found:
             history.remember_block(now)
-        elif abs(found[index]) >= _echo(history, largest):
-            history.begin_fault(found[index])
+            continue
+        largest = max((abs(amount) for other, amount in faults.items() if history.depends_on(other)), default=0.0)
+        if abs(found[history]) >= _echo(history, largest):
+            history.begin_fault(found[history])
 
 
 def _echo(history: History, largest: float) -> float:
-    """Return the change that the largest fault may cause at a healthy receiver."""
+    """Return the change that the largest fault among its sources may cause at a healthy receiver."""
     most = history.figure.largest_echo
     return _ECHO * largest if math.isinf(most) else min(_ECHO * largest, most * history.least)
 
@@ -352,18 +377,18 @@ def _has_recovered(comparisons: Sequence[_Comparison], departure: float) -> bool
     return any(amount * direction < _RECOVERY * min(limit, abs(departure)) for amount, limit in comparisons)
 
 
-def _comparisons(history: History, index: int, in_place: Mapping[int, float]) -> Iterator[_Comparison]:
+def _comparisons(history: History, in_place: Mapping[History, float]) -> Iterator[_Comparison]:
     """Yield each comparison that the traffic allows."""
     if across := history.across_regions():
         yield across
-    peers = [amount for other, amount in in_place.items() if other != index]
-    if index in in_place and history.is_same_anywhere:
-        yield _Comparison(in_place[index], history.least)
-    elif index in in_place and len(peers) > 1:
+    peers = [amount for other, amount in in_place.items() if other is not history and other.is_beside(history)]
+    if history in in_place and history.is_same_anywhere:
+        yield _Comparison(in_place[history], history.least)
+    elif history in in_place and len(peers) > 1:
         scatter = _scatter(peers, robust=len(peers) >= _ROBUST_PEERS)
         if scatter <= _UNCHANGED * history.least:
             factor = max(_STANDS_OUT, float(stdtrit(len(peers) - 1, _STANDS_OUT_LEVEL)))
-            yield _Comparison(in_place[index] - median(peers), max(factor * scatter, history.least))
+            yield _Comparison(in_place[history] - median(peers), max(factor * scatter, history.least))
     if lasting := history.over_blocks():
         yield lasting
 

@@ -6,7 +6,6 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from statistics import fmean, median
 from typing import Final
 
@@ -76,12 +75,12 @@ class _Receiver:
         faults: a description of each current fault, by kind.
     """
 
+    histories: dict[str, History]
     label: str = ""
     jobs: int = 0
     last_job: int = 0
     seen_at: float = 0.0
     peers: frozenset[str] = frozenset()
-    histories: dict[str, History] = field(default_factory=lambda: {k: History(f) for k, f in _FIGURES.items()})
     recent: dict[str, deque[float]] = field(default_factory=lambda: defaultdict(lambda: deque(maxlen=_RECENT)))
     faults: dict[str, str] = field(default_factory=dict)
 
@@ -157,15 +156,19 @@ class ReceiverHealth:
         self._jobs += 1
         now, scene = self._clock(), scene._replace(place=self._places.of(scene))
         names = frozenset(reading.name for reading in scene.readings)
-        for site, reading in zip(self._sites.of(scene.readings, now), scene.readings, strict=True):
+        readings = list(zip(self._sites.of(scene.readings, now), scene.readings, strict=True))
+        where = Where(scene.place, region_of(scene.place), frozenset(site for site, _ in readings))
+        # A receiver that the fix leaves out cannot shift the others' residuals.
+        timed = where._replace(sources=frozenset(site for site, reading in readings if not reading.is_excluded))
+        for site, reading in readings:
             if (receiver := self._follow(site)) is not None:
                 receiver.jobs, receiver.last_job, receiver.seen_at = receiver.jobs + 1, self._jobs, now
                 receiver.recent["steady"].append(scene.has_iq and names == receiver.peers)
                 receiver.peers = names
-                _note(receiver, reading, scene)
+                _note(receiver, reading, scene.sigma_m, where, timed)
         reach_m = _REACH * max(math.dist(reading.position_m, scene.position_m) for reading in scene.readings)
         # Timestamps come from the receivers that happened to hear, but IQ from all, wherever the transmitter is.
-        where = Where((), ()) if scene.has_iq else _where(scene)
+        where = where._replace(place=(), region=()) if scene.has_iq else where
         for site, receiver in self._receivers.items():
             takes_part = receiver.last_job == self._jobs
             is_other_network = site.name in names or (scene.has_iq and names.isdisjoint(receiver.peers))
@@ -192,7 +195,7 @@ class ReceiverHealth:
             if len(self._receivers) >= MAX_RECEIVERS:
                 self._metrics.receivers_unfollowed.inc()
                 return None
-            self._receivers[site] = _Receiver()
+            self._receivers[site] = _Receiver({kind: History(figure, site) for kind, figure in _FIGURES.items()})
             self._sites.add(site)
         if not self._receivers[site].label:
             self._relabel(site.name)
@@ -263,15 +266,11 @@ class ReceiverHealth:
                 self._metrics.receiver_fault.remove(name, kind)
 
 
-def _where(scene: Scene) -> Where:
-    return Where(scene.place, region_of(scene.place))
-
-
-def _note(receiver: _Receiver, reading: Reading, scene: Scene) -> None:
+def _note(receiver: _Receiver, reading: Reading, sigma_m: float, where: Where, timed: Where) -> None:
     receiver.recent["dead"].append(reading.is_dead)
     # Constant samples explain all other figures, which must not be reported as faults of their own.
-    note = partial(receiver.note, where=None if reading.is_dead else _where(scene))
-    note("deaf", reading.detects, _SHARE)
-    note("excluded", reading.is_excluded, _SHARE)
-    note("level", reading.level_db, _LEVEL_DB, in_place=reading.power_db)
-    note("timing", reading.residual_ns, scene.sigma_m / SPEED_OF_LIGHT_M_S * NANOSECONDS)
+    judged, judged_timing = (None, None) if reading.is_dead else (where, timed)
+    receiver.note("deaf", reading.detects, _SHARE, judged)
+    receiver.note("excluded", reading.is_excluded, _SHARE, judged)
+    receiver.note("level", reading.level_db, _LEVEL_DB, judged, in_place=reading.power_db)
+    receiver.note("timing", reading.residual_ns, sigma_m / SPEED_OF_LIGHT_M_S * NANOSECONDS, judged_timing)

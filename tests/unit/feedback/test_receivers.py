@@ -263,6 +263,31 @@ def test_a_late_gateway_is_named_although_most_uplinks_cannot_show_it():
     assert {name for name, _ in desk.watch(uplinks(600, 2, late_ns=50_000))} == {"gw0"}
 
 
+@pytest.mark.parametrize(
+    ("first", "is_excluded", "named"),
+    [("a0", False, {"a0", "b3"}), ("b0", True, {"b0", "b3"}), ("b0", False, {"b0"})],
+    ids=["another network", "left out of the fix", "may shift the fix"],
+)
+def test_a_large_timing_fault_hides_only_the_changes_that_it_can_cause(first, is_excluded, named):
+    """Two networks share a worker. After one receiver has become 50 µs late, b3 becomes 20 µs late."""
+    desk, rng = Desk(), np.random.default_rng(0)
+
+    def blocks(count, late_ns):
+        for network in "ab" * (count * BLOCK_JOBS):
+            made = scene([f"{network}{number}" for number in range(6)], rng)
+            readings = [
+                reading._replace(
+                    residual_ns=rng.normal(late_ns.get(reading.name, 0.0), 100),
+                    is_excluded=is_excluded and reading.name == first and first in late_ns,
+                )
+                for reading in made.readings
+            ]
+            yield made._replace(readings=readings)
+
+    found = desk.watch(blocks(3, {}), blocks(1, {first: 50e3}), blocks(1, {first: 50e3, "b3": 20e3}))
+    assert {name for name, kind in found if kind == "timing"} == named
+
+
 @pytest.mark.parametrize("jobs_into_block", range(0, BLOCK_JOBS, 3))
 def test_a_receiver_that_dies_and_comes_back_is_only_ever_called_dead(jobs_into_block):
     """A dead channel also detects nothing and is excluded. Those faults would send its owner to the antenna."""

@@ -27,6 +27,8 @@ from worker.rollout.versions import ModelVersion
 from worker.telemetry.metrics import Metrics
 
 MODELS = {"network": Path(__file__).parents[3] / "examples/models/torino.onnx", "builtin": BUILTIN}
+LORA_SCATTER_NS = 2700
+"""Scatter of the timestamps in a real LoRaWAN network, which multipath dominates."""
 
 
 @cache
@@ -235,8 +237,11 @@ def test_a_real_loss_stays_named_wherever_the_walker_goes():
         assert desk.faults().get("ebc-nuc1-b210") == {"level"}
 
 
-def uplinks(count, seed, late_ns=0.0):
-    """Locate uplinks of 60 devices, of which four in five reach only the three nearest of six gateways."""
+def uplinks(count, seed, late=None):
+    """Locate uplinks of 60 devices, of which four in five reach only the three nearest of six gateways.
+
+    The gateway numbered `late` is 50 µs late.
+    """
     layout, rng = np.random.default_rng(0), np.random.default_rng(seed)
     angles = np.arange(6) * np.pi / 3
     gateways_m = 4000 * np.column_stack([np.cos(angles), np.sin(angles)]) + layout.normal(0, 500, (6, 2))
@@ -244,10 +249,10 @@ def uplinks(count, seed, late_ns=0.0):
     places = np.column_stack(enu_to_wgs84(45.0, 7.6, *gateways_m.T)).tolist()
     for _ in range(count):
         distances_m = np.hypot(*(gateways_m - rng.choice(devices_m)).T)
-        times_ns = distances_m / 0.2997 + rng.normal(0, 300, 6) + late_ns * (np.arange(6) == 0)
+        times_ns = distances_m / 0.2997 + rng.normal(0, LORA_SCATTER_NS, 6) + 50_000 * (np.arange(6) == late)
         receivers = [
             {"id": f"gw{k}", "geolocation": {"type": "Point", "coordinates": places[k][::-1]}}
-            | {"arrival_ns": times_ns[k], "time_sigma_ns": 300}
+            | {"arrival_ns": times_ns[k], "time_sigma_ns": LORA_SCATTER_NS}
             for k in np.argsort(distances_m)[: rng.choice([3, 4, 5, 6], p=[0.8, 0.08, 0.07, 0.05])]
         ]
         messages.append(Message(body=json.dumps({"receivers": receivers}).encode(), content_type="application/json"))
@@ -260,7 +265,7 @@ def test_a_late_gateway_is_named_although_most_uplinks_cannot_show_it():
     """Three gateways always fit, so their residuals of zero must not outvote the others."""
     desk = Desk()
     assert desk.watch(uplinks(1200, 1)) == set()
-    assert {name for name, _ in desk.watch(uplinks(600, 2, late_ns=50_000))} == {"gw0"}
+    assert {name for name, _ in desk.watch(uplinks(600, 2, late=0))} == {"gw0"}
 
 
 @pytest.mark.parametrize(

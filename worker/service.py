@@ -100,7 +100,9 @@ class Service:
             self._is_under_load,
             self._callers_wait,
         )
-        self._stragglers = watch = StragglerWatch(self._store.commands, settings, settler, lambda: self._broker.session)
+        self._stragglers = watch = StragglerWatch(
+            self._store.commands, settings.model_name, settings.queue, settler, lambda: self._broker.session
+        )
         self._pipeline = build_pipeline(
             settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer, watch.record
         )

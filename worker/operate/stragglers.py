@@ -19,7 +19,6 @@ from heimdall.wire.control import Slowness
 from worker.amqp.session import AmqpSession
 from worker.batch.cost_model import RunCost
 from worker.batch.settle import Settler
-from worker.config import Settings
 from worker.store.fleet import FleetBoard
 
 log = structlog.get_logger(__name__)
@@ -61,11 +60,11 @@ class StragglerWatch:
     """Exchanges service times through Redis. A report is a time in seconds, or empty if there is none to compare."""
 
     def __init__(
-        self, commands: RedisClient, settings: Settings, settler: Settler, session: Callable[[], AmqpSession | None]
+        self, commands: RedisClient, model: str, queue: str, settler: Settler, session: Callable[[], AmqpSession | None]
     ) -> None:
-        self._board = FleetBoard(commands, f"service:{settings.model_name}:{settings.queue}")
+        self._board = FleetBoard(commands, f"service:{model}:{queue}")
         # Workers of 0.8.0 report times that include the wait. They must not see ours, or they would stand aside.
-        self._released_board = FleetBoard(commands, f"queue:{settings.queue}")
+        self._released_board = FleetBoard(commands, f"queue:{queue}")
         self._settler, self._session = settler, session
         self._times: deque[ServiceTime] = deque(maxlen=_RUNS)
         self.slowness: Slowness | None = None

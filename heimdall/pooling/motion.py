@@ -25,17 +25,15 @@ _NEW_IF_MOVED: Final = 0.7
 """Probability that a reception is at a new receiver, if the transmitter has been carried far away."""
 _FEWEST_SHARED: Final = 3
 """Number of known receivers from which their timestamps alone decide."""
-_JUMP_SIGMAS: Final = 5.0
-"""Typical change of the timestamps that shows a jump. A source that drifts is noticed before that."""
 _ALLOWANCE: Final = 0.3
 """Evidence of motion that each packet takes away. It is about half of what a harmful lag adds."""
 _MAY_BE_MOVING, _KEEPS_MOVING = 4.0, 7.0
-"""Evidence above which a packet is located alone, and above which that lasts until the evidence has fallen to 0.
+"""Evidence above which a packet is located alone, and above which the user is told that the source keeps moving.
 
-Together they keep about 2 % of a resting source's packets from being pooled. A move that is no jump adds the first.
+By chance, about 2 % of a resting source's packets exceed the first.
 """
-_MOST_EVIDENCE: Final = 12.0
-"""Limit on the evidence. It has fallen to 0 about 40 packets after the pool has caught up with a source at rest."""
+_MOST_EVIDENCE: Final = 15.0
+"""Limit on the evidence. From there, pooling resumes about 40 packets after a source has come to rest."""
 _LARGEST_SIGMAS: Final = 3.0
 """Limit on a timestamp's departure from the pool, so that an outlier does not decide the direction."""
 
@@ -93,15 +91,6 @@ def _of_new_receivers(before: PooledTimes, new: int, known: int) -> float:
     return max(0.0, new * math.log(_NEW_IF_MOVED / if_still) + known * math.log((1 - _NEW_IF_MOVED) / (1 - if_still)))
 
 
-def has_jumped(before: PooledTimes, packet: Packet) -> bool:
-    """Return whether a packet comes from farther away than the source can have drifted unnoticed."""
-    own = [index for index, name in enumerate(packet.ids) if name in before.ids]
-    if len(own) < _FEWEST_SHARED:
-        return True
-    changes_ns = packet.times_ns[own] - before.times_ns[[before.ids.index(packet.ids[index]) for index in own]]
-    return bool(changes_ns.std(ddof=1) > _JUMP_SIGMAS * np.median(packet.sigmas_ns[own]))
-
-
 class Wandering:
     """Notices a source that keeps moving, also one that is too slow for any single packet to show it.
 
@@ -113,32 +102,33 @@ class Wandering:
         window: the number of packets that are pooled.
     """
 
-    __slots__ = ("_departures", "_evidence", "_since_move", "_window", "keeps_moving")
+    __slots__ = ("_departures", "_evidence", "_since_move", "_window")
 
     def __init__(self, window: int) -> None:
         self._window = window
         self._departures: dict[str, float] = {}
         self._since_move, self._evidence = math.inf, 0.0
-        self.keeps_moving = False
 
     @property
     def may_be_moving(self) -> bool:
         """Whether there is enough evidence of motion to locate the latest packet alone."""
-        return self.keeps_moving or self._evidence > _MAY_BE_MOVING
+        return self._evidence > _MAY_BE_MOVING
 
-    def note(self, before: PooledTimes, packet: Packet, *, has_moved: bool, is_jump: bool) -> None:
-        """Take a packet and the pool before it. A source that rests between its jumps does not keep moving."""
+    @property
+    def keeps_moving(self) -> bool:
+        """Whether the evidence is strong enough to report."""
+        return self._evidence > _KEEPS_MOVING
+
+    def note(self, before: PooledTimes, packet: Packet, *, has_moved: bool) -> None:
+        """Take a packet and the pool before it. Two moves within one window are full evidence."""
         earlier, self._departures = self._departures, _departures(before, packet)
         evidence = self._evidence + _correlation(earlier, self._departures) - _ALLOWANCE
         self._since_move += 1
         if has_moved:
             if self._since_move <= self._window:
                 evidence = _MOST_EVIDENCE
-            elif not is_jump:
-                evidence += _MAY_BE_MOVING
             self._since_move, self._departures = 0, {}
         self._evidence = min(max(evidence, 0.0), _MOST_EVIDENCE)
-        self.keeps_moving = self._evidence > (0.0 if self.keeps_moving else _KEEPS_MOVING)
 
 
 def _departures(before: PooledTimes, packet: Packet) -> dict[str, float]:

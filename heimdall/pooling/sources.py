@@ -13,7 +13,7 @@ from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.sites import separations_m, well_placed
 from heimdall.pooling.confirmation import usable
 from heimdall.pooling.fit import Packet, PooledTimes, pooled_times
-from heimdall.pooling.motion import OutlierShare, Wandering, has_jumped, log_odds_of_move
+from heimdall.pooling.motion import OutlierShare, Wandering, log_odds_of_move
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrival, Arrivals
 
@@ -157,8 +157,6 @@ class _Source:
         log_odds = max((suspicion.log_odds for suspicion in suspicions), default=0.0)
         has_risen = log_odds > max((suspicion.log_odds for suspicion in self._suspicions), default=0.0)
         has_moved = log_odds >= _MOVED
-        # A wrong timestamp can make one packet look like a jump, but hardly two.
-        is_jump = has_moved and all(has_jumped(suspicions[0].before, each) for each in (self._packets[-1], packet))
         if has_moved:
             # The previous packet is from the new position too, unless the source is still under way.
             is_alike = log_odds_of_move(pooled_times([packet]), self._packets[-1], outliers.value) < 0
@@ -167,7 +165,7 @@ class _Source:
         times = pooled_times(self._packets)
         outliers.add(times)
         if self._suspicions:
-            self._wandering.note(self._suspicions[-1].before, packet, has_moved=has_moved, is_jump=is_jump)
+            self._wandering.note(self._suspicions[-1].before, packet, has_moved=has_moved)
         self._places = {name: self._places[name] for earlier in self._packets for name in earlier.ids}
         remaining = [suspicion for suspicion in suspicions if suspicion.log_odds > _REFUTED]
         self._suspicions = [*remaining[1 - _LATEST_MOVES :], _Suspicion(times)]

@@ -461,6 +461,17 @@ def test_golden_command_creates_vectors_from_recordings(run: Run, tmp_path: Path
     assert re.search(r"golden\[1\]: the largest deviation is 0 % of the tolerance", ran.stdout)
 
 
+@pytest.mark.parametrize("sigma", [-2.3, 0.01])
+def test_golden_command_points_out_a_negative_sigma(run: Run, tmp_path: Path, sigma: float) -> None:
+    """Such an output is usually a logarithm."""
+    write(tmp_path, Shape(uncertainty=(sigma, sigma)), beside=contract())
+    meta = tmp_path / "tone.sigmf-meta"
+    meta.write_text(json.dumps(metadata()))
+    meta.with_suffix(".sigmf-data").write_bytes(tone(0))
+    ran = run("golden", tmp_path / "model.onnx", meta)
+    assert (ran.exit_code, "probably a logarithm" in ran.stderr) == (0, sigma < 0), ran.output
+
+
 def test_golden_command_compares_the_model_with_training_outputs(run: Run, tmp_path: Path) -> None:
     """The golden vector stores the outputs of the training code as its expected outputs.
 

@@ -97,3 +97,8 @@ def test_importing_the_worker_does_not_patch_pamqp() -> None:
     before = "import pamqp.decode\noriginal = dict(pamqp.decode.METHODS)\nimport worker.service"
     ran = in_a_new_interpreter(before, [], after="print(pamqp.decode.METHODS == original)")
     assert ran.stdout == "True\n"
+
+
+def test_worker_is_no_command_but_its_program_is_named() -> None:
+    ran = CliRunner().invoke(app, ["worker"])
+    assert (ran.exit_code, "heimdall-worker" in ran.output) == (2, True)

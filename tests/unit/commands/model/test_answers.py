@@ -311,3 +311,8 @@ def test_position_shift_caused_by_batching_is_judged_relative_to_the_error_ellip
 
         reports[name] = report_on(tmp_path, Shape(uncertainty=sigmas), change=east_in_a_batch, max_batch=32)
     assert [statuses(report)["batch"] for report in reports.values()] == ["ok", "fail"]
+
+
+def test_fixed_batch_size_is_said_to_disable_batching(tmp_path):
+    assert "jobs are not batched" in only(report_on(tmp_path, document=proven(max_batch=1)), "batching").found
+    assert "batching" not in statuses(report_on(tmp_path))

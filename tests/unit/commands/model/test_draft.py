@@ -319,3 +319,9 @@ def test_question_about_input_columns_lists_all_valid_column_names():
     file = OnnxFile([Tensor("features", "float32", ("batch", 8, 3))], [Tensor("position", "float32", ("batch", 2))])
     asked = set(re.findall(r"\w+", draft(file).missing["inputs/features/columns"]))
     assert asked >= set(get_args(ColumnName))
+
+
+def test_separate_outputs_for_latitude_and_longitude_get_the_advice_to_join_them():
+    outputs = [Tensor(name, "float32", ("batch", 1)) for name in ("lat", "lon")]
+    drafted = draft(OnnxFile([Tensor("features", "float32", ("batch", 8, 3))], outputs))
+    assert "join them into one output" in drafted.missing["position/output"]

@@ -11,7 +11,7 @@ import math
 from bisect import bisect_right
 from collections import OrderedDict, deque
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 _MARGIN: Final = 0.8
 """Under overload, the backlog is held at this fraction of the callers' patience, as the rate of replies varies."""
@@ -41,13 +41,63 @@ _HANG_UPS_APART_S: Final = 0.25
 _HANG_UPS_KEPT: Final = 20
 """They count for this multiple of their wait. Finding out again costs about a tenth of the answers in that time."""
 _OUTWAITED: Final = 1.2
-"""A caller that gets its answer after this multiple of their wait shows that not all callers are so impatient."""
+"""A request that is answered after this multiple of their wait shows that not all requests are so impatient."""
+_PATIENT_VOTES: Final = 4
+_VOTES: Final = (-20, 8)
+"""Such an answer outweighs so many hang-ups. The limits on the balance let a change show within seconds."""
+_PROGRAMS: Final = 64
+"""Number of a caller's programs whose hang-ups are remembered."""
+
+
+class Asker(NamedTuple):
+    """Who makes a request.
+
+    Attributes:
+        caller: the token or address. Callers have equal shares of the backlog.
+        timeout_s, user_agent: together, they tell a caller's programs apart, which may differ in patience.
+    """
+
+    caller: str
+    timeout_s: float
+    user_agent: str = ""
 
 
 @dataclass(slots=True)
 class _Job:
+    asker: Asker
     sent_at: float
     is_awaited: bool = True
+
+
+@dataclass(slots=True)
+class _HangUps:
+    """Shows whether a program has a timeout of its own.
+
+    Attributes:
+        latest: when requests were abandoned, and after how many seconds.
+        votes: positive if hang-ups outweigh the answers that took longer.
+    """
+
+    latest: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=2 * _HANG_UPS))
+    votes: int = 0
+
+    @property
+    def longest_s(self) -> float:
+        return max(waited_s for _, waited_s in self.latest)
+
+    def hung_up(self, waited_s: float, now: float) -> None:
+        self.votes = min(self.votes + 1, _VOTES[1])
+        if not self.latest or now > self.latest[-1][0] + _HANG_UPS_APART_S:
+            self.latest.append((now, waited_s))
+
+    def answered(self, waited_s: float) -> None:
+        if waited_s > _OUTWAITED * self.longest_s:
+            self.votes = max(self.votes - _PATIENT_VOTES, _VOTES[0])
+
+    def patience_s(self, now: float) -> float:
+        if len(self.latest) < _HANG_UPS or self.votes <= 0:
+            return math.inf
+        return self.longest_s if now < self.latest[-1][0] + _HANG_UPS_KEPT * self.longest_s else math.inf
 
 
 @dataclass(slots=True)
@@ -57,29 +107,23 @@ class _Caller:
     Attributes:
         jobs: the unanswered jobs by correlation id, oldest first.
         answered_sent_at: when the job was sent that was answered last.
-        hang_ups: when requests were abandoned, and after how many seconds.
+        overloaded_until, refused_patience_s: until then, requests of about that patience or less get the margin.
     """
 
     jobs: OrderedDict[str, _Job] = field(default_factory=OrderedDict)
     answered_sent_at: float = -math.inf
     overloaded_until: float = -math.inf
-    hang_ups: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=2 * _HANG_UPS))
-    outwaited_at: float = -math.inf
+    refused_patience_s: float = 0.0
+    hang_ups: dict[Asker, _HangUps] = field(default_factory=dict)
 
     @property
     def oldest_sent_at(self) -> float:
         return next(iter(self.jobs.values())).sent_at if self.jobs else math.inf
 
-    @property
-    def hang_up_s(self) -> float:
-        return max((waited_s for _, waited_s in self.hang_ups), default=math.inf)
-
-    def patience_s(self, timeout_s: float, now: float) -> float:
-        """Return how long the caller really waits."""
-        if len(self.hang_ups) < _HANG_UPS or now < self.outwaited_at + _CALM_S:
-            return timeout_s
-        is_recent = now < self.hang_ups[-1][0] + _HANG_UPS_KEPT * self.hang_up_s
-        return min(timeout_s, self.hang_up_s) if is_recent else timeout_s
+    def patience_s(self, asker: Asker, now: float) -> float:
+        """Return how long a request really waits."""
+        hang_ups = self.hang_ups.get(asker)
+        return min(asker.timeout_s, hang_ups.patience_s(now)) if hang_ups else asker.timeout_s
 
     def forget(self, sent_before: float) -> None:
         while self.oldest_sent_at < sent_before and not next(iter(self.jobs.values())).is_awaited:
@@ -95,14 +139,14 @@ class Backlog:
         self._longest_gap_s, self._longest_gap_at = 0.0, -math.inf
         self._resumed_at = -math.inf
 
-    def excess_s(self, name: str, timeout_s: float, now: float) -> float:
+    def excess_s(self, asker: Asker, now: float) -> float:
         """Return by how many seconds a caller's next job would be too late, which refuses it. 0 admits it."""
         self._forget(now)
-        caller = self._callers.get(name)
+        caller = self._callers.get(asker.caller)
         if caller is None or self._is_outage(now):
             return 0.0
-        patience_s = caller.patience_s(timeout_s, now)
-        if now < caller.overloaded_until:
+        patience_s = caller.patience_s(asker, now)
+        if now < caller.overloaded_until and _MARGIN * patience_s <= caller.refused_patience_s:
             allowed_s, rate = _MARGIN * patience_s, self._rate_since(caller.answered_sent_at)
         else:
             allowed_s, rate = patience_s, self._hopeful_rate(caller, patience_s, now)
@@ -111,24 +155,27 @@ class Backlog:
         # A caller within its equal share does not pay for the flood of another.
         if excess_s <= 0 or len(caller.jobs) * len(counts) < allowed_s * rate - 1 or not caller.jobs:
             return 0.0
-        caller.overloaded_until = now + max(_CALM_S, patience_s)
+        if now >= caller.overloaded_until or patience_s >= _MARGIN * caller.refused_patience_s:
+            caller.overloaded_until, caller.refused_patience_s = now + max(_CALM_S, patience_s), patience_s
         return excess_s
 
-    def sent(self, name: str, job: str, now: float) -> None:
+    def sent(self, asker: Asker, job: str, now: float) -> None:
         """Count a job."""
-        self._callers.setdefault(name, _Caller()).jobs[job] = _Job(now)
+        self._callers.setdefault(asker.caller, _Caller()).jobs[job] = _Job(asker, now)
 
-    def unsent(self, name: str, job: str) -> None:
+    def unsent(self, asker: Asker, job: str) -> None:
         """Forget a job that has not reached the queue."""
-        if caller := self._callers.get(name):
+        if caller := self._callers.get(asker.caller):
             caller.jobs.pop(job, None)
 
-    def abandoned(self, name: str, job: str, now: float, *, has_hung_up: bool) -> None:
+    def abandoned(self, asker: Asker, job: str, now: float, *, has_hung_up: bool) -> None:
         """Note that nobody waits for a job any more, because its caller has hung up or its time is over."""
-        if (caller := self._callers.get(name)) and (known := caller.jobs.get(job)):
+        if (caller := self._callers.get(asker.caller)) and (known := caller.jobs.get(job)):
             known.is_awaited = False
-            if has_hung_up and (not caller.hang_ups or now > caller.hang_ups[-1][0] + _HANG_UPS_APART_S):
-                caller.hang_ups.append((now, now - known.sent_at))
+            if has_hung_up:
+                caller.hang_ups.setdefault(asker, _HangUps()).hung_up(now - known.sent_at, now)
+                if len(caller.hang_ups) > _PROGRAMS:
+                    del caller.hang_ups[next(iter(caller.hang_ups))]
 
     def answered(self, job: str, now: float) -> None:
         """Count a reply. Those to normal jobs, and second ones, are ignored."""
@@ -137,8 +184,8 @@ class Backlog:
         known = caller.jobs.pop(job)
         caller.answered_sent_at = known.sent_at
         caller.forget(known.sent_at - _OVERTAKEN_S)
-        if known.is_awaited and now - known.sent_at > _OUTWAITED * caller.hang_up_s:
-            caller.outwaited_at = now
+        if known.is_awaited and (hang_ups := caller.hang_ups.get(known.asker)):
+            hang_ups.answered(now - known.sent_at)
         self._count_reply(known, now)
 
     def _count_reply(self, job: _Job, now: float) -> None:

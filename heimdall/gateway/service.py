@@ -19,7 +19,7 @@ from heimdall.amqp.reconnecting import Connection, FirstConnection
 from heimdall.amqp.replies import RawReply
 from heimdall.amqp.rpc import RpcClient
 from heimdall.errors import HeimdallError, LocalizationTimeout
-from heimdall.gateway.backlog import Backlog
+from heimdall.gateway.backlog import Asker, Backlog
 from heimdall.gateway.bodies import Bodies
 from heimdall.gateway.events import EventHub
 from heimdall.gateway.metrics import GatewayMetrics
@@ -176,25 +176,26 @@ class Gateway:
 
     async def _ask_unless_overloaded(self, submission: Submission, job: JobMessage) -> RawReply:
         """Like `_ask`, but refuse the job if its answer would come too late."""
-        backlog, name, timeout_s = self._backlog, submission.caller_key, submission.timeout_s
-        if excess_s := backlog.excess_s(name, timeout_s, time.monotonic()):
+        backlog, timeout_s = self._backlog, submission.timeout_s
+        asker = Asker(submission.caller_key, timeout_s, submission.request.headers.get("user-agent", ""))
+        if excess_s := backlog.excess_s(asker, time.monotonic()):
             self._refused += 1
             problem = GatewayProblem("too_many_requests", _OVERLOADED, reason="overloaded")
             problem.retry_after_s = math.ceil(excess_s)
             raise problem
         if self._refused:  # The workers' metrics are scraped everywhere, and name the queue.
             job, self._refused = replace(job, headers={**job.headers, REFUSED_HEADER: self._refused}), 0
-        backlog.sent(name, job.correlation_id, time.monotonic())
+        backlog.sent(asker, job.correlation_id, time.monotonic())
         try:
             return await self._ask(submission.caller, job, timeout_s)
         except asyncio.CancelledError:
-            backlog.abandoned(name, job.correlation_id, time.monotonic(), has_hung_up=True)
+            backlog.abandoned(asker, job.correlation_id, time.monotonic(), has_hung_up=True)
             raise
         except HeimdallError as error:
             if isinstance(error, LocalizationTimeout) and error.confirmed:
-                backlog.abandoned(name, job.correlation_id, time.monotonic(), has_hung_up=False)
+                backlog.abandoned(asker, job.correlation_id, time.monotonic(), has_hung_up=False)
             else:
-                backlog.unsent(name, job.correlation_id)
+                backlog.unsent(asker, job.correlation_id)
             raise
 
     async def _ask(self, caller: Caller, job: JobMessage, timeout: float) -> RawReply:

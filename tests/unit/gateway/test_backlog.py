@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from heimdall.gateway.backlog import Backlog
+from heimdall.gateway.backlog import Asker, Backlog
 
 TIMEOUT_S = 30.0
 
@@ -18,7 +18,7 @@ TIMEOUT_S = 30.0
 class Request:
     """A request, and what has become of it."""
 
-    caller: str
+    asker: Asker
     sent: float
     patience_s: float
     then: object
@@ -39,9 +39,10 @@ class World:
         """Plan an action."""
         heapq.heappush(self._events, (time, next(self._order), action))
 
-    def ask(self, time, caller="a", patience_s=TIMEOUT_S, then=lambda: None):
-        """Plan a request. The caller hangs up after `patience_s`, unless that is the gateway's timeout."""
-        self.requests.append(request := Request(caller, time, patience_s, then))
+    def ask(self, time, caller="a", patience_s=TIMEOUT_S, then=lambda: None, timeout_s=TIMEOUT_S, agent=""):
+        """Plan a request. The caller hangs up after `patience_s`, unless the gateway's timeout comes first."""
+        request = Request(Asker(caller, timeout_s, agent), time, min(patience_s, timeout_s), then)
+        self.requests.append(request)
         self.at(time, lambda: self._arrive(request))
         return request
 
@@ -74,17 +75,17 @@ class World:
         return sum(request.is_refused for request in self.requests)
 
     def _arrive(self, request):
-        name, job = request.caller, str(id(request))
-        if self.backlog.excess_s(name, TIMEOUT_S, self.now):
+        asker, job = request.asker, str(id(request))
+        if self.backlog.excess_s(asker, self.now):
             request.is_refused = True
             self.at(self.now + 1, request.then)
             return
-        self.backlog.sent(name, job, self.now)
+        self.backlog.sent(asker, job, self.now)
         self.queue.append(request)
 
         def give_up():
             if request.answered == math.inf:
-                self.backlog.abandoned(name, job, self.now, has_hung_up=request.patience_s < TIMEOUT_S)
+                self.backlog.abandoned(asker, job, self.now, has_hung_up=request.patience_s < asker.timeout_s)
                 request.then()
 
         self.at(self.now + request.patience_s, give_up)
@@ -194,12 +195,50 @@ def test_impatient_callers_do_not_get_the_patient_ones_of_their_token_refused():
     assert world.run().refused == 0
 
 
+@pytest.mark.parametrize("apart", [{"timeout_s": 20.0}, {"agent": "other"}])
+def test_hang_ups_say_nothing_about_the_callers_other_programs(apart):
+    """The worker pauses twice, so that the patient program's answers prove nothing meanwhile."""
+    world = World(0.1)
+    world.offer(3, 0, 38, patience_s=2.0)
+    patient = world.offer(5, 0, 38, **apart)
+    for at, until in ((2, 6), (14, 24)):
+        world.at(at, lambda until=until: setattr(world, "down_until", until))
+    world.run()
+    assert not any(request.is_refused for request in patient)
+
+
+def test_refusal_of_a_short_timeout_brings_no_margin_for_a_long_one():
+    """The patient callers wait for nine tenths of their timeout."""
+    world = World(0.1)
+    for _ in range(270):
+        world.keep_asking(90)
+    probes = world.offer(0.25, 5, 90, timeout_s=2.0)
+    assert 0 < world.run().refused == sum(probe.is_refused for probe in probes)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_few_patient_requests_do_not_hide_that_the_others_hang_up(seed):
+    """Nothing tells the two kinds apart. The first backlog, of unknown patience, is not counted."""
+    world = World(0.25, seed=seed)
+    world.offer(8, 0, 240, patience_s=5.0)
+    world.offer(0.5, 0, 240)
+    assert world.run().goodput(TIMEOUT_S, 240) >= 0.8
+
+
+def test_requests_that_each_state_another_timeout_are_protected_too():
+    """They pass on what is left of their own callers' time."""
+    world = World(0.1)
+    for at in range(20 * 240):
+        world.ask(at / 20, timeout_s=world.random.uniform(9, 10))
+    assert world.run().goodput(0, 240) >= 0.8
+
+
 def test_jobs_whose_replies_are_lost_do_not_count_for_ever():
     """A lost connection takes its replies with it."""
     world = World(0.1)
     for job in map(str, range(1000)):
-        world.backlog.sent("a", job, -40.0)
-        world.backlog.abandoned("a", job, -10.0, has_hung_up=False)
+        world.backlog.sent(Asker("a", TIMEOUT_S), job, -40.0)
+        world.backlog.abandoned(Asker("a", TIMEOUT_S), job, -10.0, has_hung_up=False)
     for _ in range(100):
         world.keep_asking(60)
     assert world.run().refused == 0

@@ -100,5 +100,6 @@ def test_importing_the_worker_does_not_patch_pamqp() -> None:
 
 
 def test_worker_is_no_command_but_its_program_is_named() -> None:
+    """New users try `heimdall worker` first."""
     ran = CliRunner().invoke(app, ["worker"])
     assert (ran.exit_code, "heimdall-worker" in ran.output) == (2, True)

@@ -314,5 +314,6 @@ def test_position_shift_caused_by_batching_is_judged_relative_to_the_error_ellip
 
 
 def test_fixed_batch_size_is_said_to_disable_batching(tmp_path):
+    """`register` runs the same check."""
     assert "jobs are not batched" in only(report_on(tmp_path, document=proven(max_batch=1)), "batching").found
     assert "batching" not in statuses(report_on(tmp_path))

@@ -322,6 +322,7 @@ def test_question_about_input_columns_lists_all_valid_column_names():
 
 
 def test_separate_outputs_for_latitude_and_longitude_get_the_advice_to_join_them():
+    """No contract can describe such a network."""
     outputs = [Tensor(name, "float32", ("batch", 1)) for name in ("lat", "lon")]
     drafted = draft(OnnxFile([Tensor("features", "float32", ("batch", 8, 3))], outputs))
     assert "join them into one output" in drafted.missing["position/output"]

@@ -111,6 +111,7 @@ async def work(world: Station) -> None:
             await jobs.locate(tone(number)[:-3])
     await until(lambda: value(world.workers[0], "heimdall_truth_jobs_total") == LOCATED)
     await until(lambda: value(world.workers[0], "heimdall_jobs_total") == JOBS)
+    await until(lambda: value(world.workers[0], "heimdall_in_flight") == 0)  # Failed jobs keep their slots for a while.
 
 
 def ask(server: str, path: str, **query: str) -> Any:

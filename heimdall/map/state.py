@@ -228,9 +228,8 @@ def _heading_of(raw: RawEvent) -> tuple[Named, ModelReference] | None:
     if raw.key != COMPLETE:
         return None
     try:
-        data = _Source.model_validate(
-            orjson.loads(raw.body)["data"], extra="ignore"
-        )  # pydantic parses far more slowly.
+        event = orjson.loads(raw.body)  # pydantic parses far more slowly.
+        data = _Source.model_validate(event["data"], extra="ignore")
     except (ValueError, TypeError, KeyError):
         return None
     return (data.publisher, data.session_id), data.model

@@ -141,7 +141,6 @@ class Session(AmqpSession):
 
     async def _basic_consume(self, *_, arguments, **__):
         self._broker.consumers.append(_Consumer(self, (arguments or {}).get("x-priority", 0), self._qos))
-        return SimpleNamespace(consumer_tag="tag")
 
     def _write(self, data):
         while data:

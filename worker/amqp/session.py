@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequen
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, TypeVar
+from uuid import uuid4
 
 import aiormq.abc
 import aiormq.exceptions
@@ -163,11 +164,12 @@ class AmqpSession:
 
     async def _start_consumer(self, tier: Tier) -> str:
         await self._behind_deliveries(self._jobs.set_qos(prefetch_count=tier.prefetch_count))
-        consumer = await self._behind_deliveries(
-            self._inbox.basic_consume(self._topology.queue, _intercepted, arguments={"x-priority": tier.priority})
+        # RabbitMQ 3 requeues a dead process's jobs in the order of these tags. A job that crashed it must stay first.
+        tag, queue = f"{len(self.consumer_tags)}-{uuid4().hex}", self._topology.queue
+        await self._behind_deliveries(
+            self._inbox.basic_consume(queue, _intercepted, arguments={"x-priority": tier.priority}, consumer_tag=tag)
         )
-        assert consumer.consumer_tag is not None
-        return consumer.consumer_tag
+        return tag
 
     async def _behind_deliveries(self, request: Awaitable[Response]) -> Response:
         """Wait for the broker's answer, which on a thin link follows all the jobs that are already on their way.

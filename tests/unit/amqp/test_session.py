@@ -105,7 +105,6 @@ async def test_session_is_consuming_only_once_the_broker_has_confirmed_the_consu
     async def basic_consume(*_, **__):
         requested.set()
         await confirmed.wait()
-        return SimpleNamespace(consumer_tag="tag")
 
     flow = Flow()
     it = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), None, 0.01)
@@ -203,6 +202,17 @@ async def test_broker_prefers_the_worker_that_holds_fewer_jobs(broker):
             await offer(busy, 10)
             await until(lambda: len(stuck) + len(got) == 18)
             assert (len(stuck), len(got)) == (9, 9)
+
+
+async def test_jobs_of_a_lost_session_come_back_in_their_order(broker):
+    """The job that crashed a process is then the first of the next one, which knows what happened to it."""
+    queue, bodies = f"test-{uuid4()}", [b"%d" % number for number in range(10)]
+    async with opened(broker.url, queue=queue) as publishing:
+        assert all(await publishing.publish([Publication("", queue, body, "application/json") for body in bodies]))
+        for _ in range(3):
+            async with consuming(broker.url, 128, queue) as (_, _, got):
+                await until(lambda: len(got) == len(bodies))
+                assert [message.body for message in got] == bodies
 
 
 async def test_few_failed_jobs_keep_their_slots_until_consumption_stops(broker, monkeypatch):

@@ -316,7 +316,7 @@ class Service:
         metrics.stalled.set_function(lambda: float(self._stalled_s() > 0))
         metrics.slow.set_function(lambda: float(self._stragglers.slowness is not None))
         metrics.unconfirmed.set_function(lambda: self._outbox.unconfirmed)
-        metrics.consuming.set_function(lambda: float(self._operations.consuming))
+        metrics.consuming.set_function(lambda: float(self._operations.consumers > 0))
 
     def _handle_signals(self) -> None:
         loop = asyncio.get_running_loop()

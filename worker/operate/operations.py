@@ -51,12 +51,6 @@ class Operations:
         self._following: set[asyncio.Task[None]] = set()
 
     @property
-    def consuming(self) -> bool:
-        """Whether the worker consumes from the job queue."""
-        session = self._broker.session
-        return session is not None and session.is_consuming
-
-    @property
     def consumers(self) -> int:
         """Number of this process's consumers on the job queue."""
         session = self._broker.session
@@ -67,7 +61,7 @@ class Operations:
         session = self._broker.session
         blockers = self._readiness.obstacles(
             connected=self._broker.connected,
-            consuming=self.consuming,
+            consuming=self.consumers > 0,
             listening=session is not None and not session.housekeeper.trouble,
         )
         if session is not None:  # In these cases, jobs that are queued are still taken.

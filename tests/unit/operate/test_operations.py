@@ -18,6 +18,8 @@ class Session:
     def __init__(self):
         self.idle = asyncio.Event()
 
+    consumer_tags = ("tag",)
+
     @property
     def is_consuming(self):
         """Whether the session has a consumer."""
@@ -71,7 +73,7 @@ async def parts():
 async def test_consuming_worker_reports_the_state_serving(parts):
     """A consuming worker is "serving", and still counts as started if Redis fails later."""
     assert not parts.readiness.started
-    assert parts.operations.consuming
+    assert parts.operations.consumers == 1
     assert parts.operations.state() == "serving"
     parts.flow.stop("store")
     assert parts.operations.obstacles() == ["Redis does not take writes"]
@@ -113,7 +115,7 @@ async def test_worker_is_not_ready_until_its_consumer_has_started(parts, session
         parts.session.idle.set()
     else:
         parts.session = None
-    assert not parts.operations.consuming
+    assert parts.operations.consumers == 0
     assert parts.operations.state() == "about to consume"
 
 

@@ -26,6 +26,11 @@ SMALL_RUN_S: Final = 0.002
 """Longest inference time per full batch, in seconds, for which a model runs on the event loop, not in a thread."""
 SMALL_SAMPLES: Final = 32
 """Maximum number of batch items whose fixes are computed and serialised without yielding to the event loop."""
+_TURNS_BETWEEN_PIECES: Final = 8
+"""Turns of the event loop between two pieces of work, which take microseconds if nothing else is ready.
+
+A round trip to Redis or the broker needs several. With one, a batch's replies would wait until the next one is parsed.
+"""
 _BACKGROUND_LIMIT_S: Final = 120.0
 """Default timeout for background inference. It is far longer than a batch takes on any usable model."""
 _WAITS: Final = 20
@@ -55,7 +60,7 @@ class Runner(ABC):
             if not small:
                 pieces = [range(pieces[0].start, pieces[-1].stop)]
             for piece in pieces:
-                if piece.start:
+                for _ in range(_TURNS_BETWEEN_PIECES if piece.start else 0):
                     await asyncio.sleep(0)
                 await self.run(partial(work, piece), small=small)
 

@@ -166,6 +166,8 @@ class History:
     _blocks: deque[_Block] = field(default_factory=lambda: deque(maxlen=PAST_BLOCKS))
     _stops: deque[_Block] = field(default_factory=lambda: deque(maxlen=STOPS))
     """The last block of each of the last stops, however long ago that was."""
+    _arrival: list[_Block] = field(default_factory=list)
+    """The first blocks at the present stop, which the past may lack."""
     _past: _Block | None = None
     _familiar: set[Hashable] = field(default_factory=set)
     _extended_at: float = 0.0
@@ -196,6 +198,8 @@ class History:
         block = _Block(places, regions, self._average([each.value for each in readings]), visits)
         self._recent.append(block)
         self._stops = deque([*filter(block.is_apart_from, self._stops), block], maxlen=STOPS)
+        stays = not any(map(block.is_apart_from, self._arrival))
+        self._arrival = [*self._arrival, block][:_MIN_PAST_BLOCKS] if stays else [block]
         self.sources = defaultdict(float)
         for sources, count in Counter(each.where.sources for each in readings).items():
             for source in sources:
@@ -253,7 +257,8 @@ class History:
         change = median(block.overall for block in self._recent) - median(block.overall for block in earlier)
         limit, direction = self.figure.lasting[change > 0] * self.least, math.copysign(1.0, change)
         if self.departure is None and abs(change) > limit:
-            confirmed = max(self._at_known_stops(earlier, direction), self._between_stops(earlier, direction))
+            at_same_stop = max(self._at_known_stops(known, direction) for known in (earlier, self._arrival))
+            confirmed = max(at_same_stop, self._between_stops(earlier, direction))
             return _Comparison(change, limit) if confirmed > _CONFIRMING * limit else None
         return _Comparison(change, limit)
 
@@ -301,7 +306,7 @@ class History:
     def _forget_recent(self) -> None:
         """Keep the blocks from before a change out of the next comparison over blocks."""
         self._recent = deque([self._recent[-1]], maxlen=LASTING_BLOCKS)
-        self._stops = deque(self._recent, maxlen=STOPS)
+        self._stops, self._arrival = deque(self._recent, maxlen=STOPS), list(self._recent)
 
     def _before_recent(self) -> list[_Block]:
         return [block for block in self._blocks if not any(block is recent for recent in self._recent)]

@@ -172,6 +172,15 @@ def test_a_change_that_lasts_for_three_stops_is_a_fault(kind, change, fault):
     assert desk.watch(rest(rng, 5, 130, kind, change)) == {("a", fault)}
 
 
+@pytest.mark.parametrize(("kind", "change", "fault"), [("residual_ns", 10.0, "timing"), ("level_db", -25.0, "level")])
+@pytest.mark.parametrize("stops", [2, 5])
+def test_a_change_during_a_stay_at_a_new_stop_is_a_fault(kind, change, fault, stops):
+    """The receiver was healthy at the same place, although the past has hardly any of that stay."""
+    desk, rng = Desk(), np.random.default_rng(0)
+    assert desk.watch(*(rest(rng, stop, 320, kind) for stop in range(stops))) == set()
+    assert desk.watch(rest(rng, stops - 1, 150, kind, change)) == {("a", fault)}
+
+
 def faded(seed, count, losses_db):
     """Yield scenes of six fixed transmitters under 2 dB of fading. The fix is a centroid, which a loss shifts."""
     layout, rng = np.random.default_rng(seed), np.random.default_rng([seed, len(losses_db)])

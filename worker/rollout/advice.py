@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 
 from heimdall.wire.control import TrialFigures
 from worker.rollout.checklist import PLACES, SAMPLES, Point, lacking_proof, verdict_of
+from worker.rollout.contradiction import PLACE_SIGMAS
 from worker.rollout.verdict import PROVING_JOBS
 
 _SEND_BEACONS: Final = (
@@ -46,8 +47,9 @@ def advice(points: Sequence[Point], trial: TrialFigures, traffic: Traffic) -> st
     if "places" in unknown:
         return (
             f"The jobs come from too few places. Waiting helps only if transmitters move, or new ones appear. "
-            f"Otherwise, {_SEND_BEACONS}; they must be from {PLACES} places. If no other places matter, decide by the "
-            f"points above, and run `heimdall ctl promote {version}`, which needs no pass."
+            f"Otherwise, {_SEND_BEACONS}; they must be from {PLACES} places, {PLACE_SIGMAS:g} of production's sigmas "
+            f"apart. If the area is too small for that, or no other places matter, decide by the points above, and run "
+            f"`heimdall ctl promote {version}`, which needs no pass."
         )
     lacking = lacking_proof(trial) or "they must be spread more evenly over the places"
     return f"Waiting will not help, because only beacons can decide: {lacking}. To add some, {_SEND_BEACONS}."

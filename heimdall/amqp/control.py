@@ -151,7 +151,10 @@ class Fleet:
                     return None
                 raise
             except TimeoutError:
-                raise BrokerUnreachable(f"the broker did not accept the command within {REQUEST_S:g} s") from None
+                raise BrokerUnreachable(
+                    f"the broker did not accept the command within {REQUEST_S:g} s; `heimdall doctor` shows whether it "
+                    "has a resource alarm"
+                ) from None
             except asyncio.CancelledError:
                 if was_cancelled():
                     raise

@@ -264,7 +264,7 @@ class Slowness(BaseModel):
 
 
 class Overload(BaseModel):
-    """How many urgent jobs a worker has lately given up, or its gateways have refused."""
+    """How many jobs a worker has lately given up, or its gateways have refused."""
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 

@@ -261,9 +261,9 @@ async def test_top_and_both_doctors_name_an_overload(own_station):
 
     url = own_station.amqp_url
     async with running_service(own_station) as worker:
-        worker.service._metrics.gave_up(4)
+        worker.service._metrics.refused(4)
         assert not any("overloaded" in text for text in await said())
-        worker.service._metrics.gave_up(8)
+        worker.service._metrics.refused(8)
         assert all("jobs were given up in the last 30 s: add workers" in text for text in await said())
 
 

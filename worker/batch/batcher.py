@@ -52,11 +52,13 @@ class MicroBatcher(Generic[Item]):
         self._tasks: set[asyncio.Task[None]] = set()
         self._active_at = time.monotonic()
         """When a batch last ended, or an item arrived at an idle batcher."""
+        self.idle_at = self._active_at
+        """When an item last arrived at an idle batcher."""
 
     def put(self, ticket: Ticket[Item]) -> None:
         """Queue an item for a later batch."""
         if self.idle:
-            self._active_at = time.monotonic()
+            self._active_at = self.idle_at = time.monotonic()
         self._scheduler.put(ticket)
         self._wake.set()
 

@@ -22,6 +22,8 @@ RunBatch = Callable[[Sequence[Delivery], Batch[Delivery]], Awaitable[None]]
 
 _SURELY_EXPIRED_S: Final = 0.002
 """The scheduler's deadline is this much later than the job's, so that the pipeline rejects what it has given up."""
+_BUSY_S: Final = 2.0
+"""Expired jobs show an overload only after so long without a pause. Otherwise a timeout is short, or a clock wrong."""
 
 
 class Intake:
@@ -43,7 +45,7 @@ class Intake:
             policy,
             self._run,
             on_crash=lambda error: log.error("batch.crashed", exc_info=error),
-            on_given_up=metrics.gave_up,
+            on_given_up=metrics.shed.inc,
         )
         self._metrics = metrics
         self._max_body_bytes = max_body_bytes
@@ -115,6 +117,8 @@ class Intake:
         self._batcher.put(ticket_of(delivery))
 
     async def _run(self, deliveries: Sequence[Delivery], slot: Batch[Delivery]) -> None:
+        if slot.work < len(deliveries) and slot.started > self._batcher.idle_at + _BUSY_S:
+            self._metrics.lately_given_up.add(len(deliveries) - slot.work)
         try:
             await self._run_batch(deliveries, slot)
         finally:

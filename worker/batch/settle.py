@@ -225,7 +225,7 @@ class Settler:
         errors = sum([answer.outcome.error is not None for answer in answers])
         self._metrics.ended(results=len(answers) - errors, errors=errors)
         if refused := sum([answer.delivery.refused_before for answer in answers if answer.outcome.fresh]):
-            self._metrics.gave_up(refused)
+            self._metrics.refused(refused)
         self._metrics.flagged([flag for answer in answers for flag in answer.flags])
         for version, jobs in located.items():
             self._count_results(version, jobs)

@@ -385,8 +385,8 @@ class Metrics:
         if redelivered:
             self.redeliveries.inc()
 
-    def gave_up(self, jobs: int) -> None:
-        """Record urgent jobs that were given up or refused because of overload."""
+    def refused(self, jobs: int) -> None:
+        """Record requests that a gateway has refused because of overload."""
         self.shed.inc(jobs)
         self.lately_given_up.add(jobs)
 

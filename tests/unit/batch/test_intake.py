@@ -5,6 +5,7 @@ import pytest
 
 from tests.support.waiting import until
 from tests.unit.jobs.messages import sigmf_message
+from worker.batch import intake
 from worker.batch.intake import Intake
 from worker.batch.plan import BatchPolicy
 from worker.jobs.claim_stores import ClaimStores
@@ -142,3 +143,19 @@ async def test_downloaded_data_is_freed_when_its_job_is_run_requeued_or_lost(des
             desk.session.lost.set()
             desk.intake.drop_lost()
     assert (desk.intake.waiting, desk.claims._budget.used) == (0, 0)
+
+
+@pytest.mark.parametrize("priority", [0, 9], ids=["normal", "urgent"])
+@pytest.mark.parametrize(("busy_s", "given_up"), [(0.0, 6), (3600.0, None)], ids=["busy", "lately idle"])
+async def test_expired_jobs_show_an_overload_only_at_a_busy_worker(monkeypatch, priority, busy_s, given_up):
+    """That includes jobs that have expired in the queue. More workers would not help one that has time to spare."""
+    monkeypatch.setattr(intake, "_BUSY_S", busy_s)
+    desk = Desk()
+    running = asyncio.create_task(desk.intake.run())
+    for number in range(6):
+        desk.take(f"late-{number}", priority=priority, headers={"deadline_ms": 1})
+    desk.take("in time", priority=priority)
+    await desk.intake.drain()
+    running.cancel()
+    overload = desk.metrics.lately_given_up.overload()
+    assert (overload and overload.given_up) == given_up

@@ -143,7 +143,8 @@ class AmqpSession:
             self.idle.clear()  # Before any request: a drain that begins now must wait for what will be delivered.
             full = self._full_prefetch.is_set()
             prefetch_count = self._prefetch_count if full else 1
-            for tier in tiers(prefetch_count):
+            # The largest first, so that a job that crashes this process does not return alone, behind the others.
+            for tier in reversed(tiers(prefetch_count)):
                 if flow.open:
                     self.consumer_tags.append(await self._start_consumer(tier))
             log.info("consumer.started", queue=self._topology.queue, one_by_one=not full)
@@ -151,8 +152,8 @@ class AmqpSession:
             await first_of(flow.wait(open_=False), *(() if full else (self._full_prefetch.wait(),)))
             self._penalised_slots = 0
             while self.consumer_tags:  # The largest prefetch first.
-                await self._behind_deliveries(self._inbox.basic_cancel(self.consumer_tags[-1]))
-                self.consumer_tags.pop()
+                await self._behind_deliveries(self._inbox.basic_cancel(self.consumer_tags[0]))
+                self.consumer_tags.pop(0)
             self._ack(set(self._penalised))
             self.idle.set()
             log.info("consumer.stopped", reasons=flow.reasons)

@@ -14,6 +14,7 @@ from aiormq.exceptions import ConnectionInternalError
 from pamqp import commands, frame
 
 from heimdall.amqp import watched
+from heimdall.support.tasks import cancel_all
 from tests.support.waiting import until
 from tests.unit.client.fakes import Proxy
 from worker.amqp import connect as connecting
@@ -213,6 +214,24 @@ async def test_jobs_of_a_lost_session_come_back_in_their_order(broker):
             async with consuming(broker.url, 128, queue) as (_, _, got):
                 await until(lambda: len(got) == len(bodies))
                 assert [message.body for message in got] == bodies
+
+
+async def test_a_crash_on_the_first_job_counts_for_all_waiting_jobs(broker):
+    """Otherwise each new process would begin with another job, and many would crash before one is a suspect."""
+    queue, crashed = f"test-{uuid4()}", asyncio.Event()
+    async with opened(broker.url, 128, queue) as it:
+        await offer(it, 10)
+
+        def crash(_):
+            it.consumer.writer.transport.abort()
+            crashed.set()
+
+        task = asyncio.ensure_future(it.consume(Flow(), crash))
+        await crashed.wait()
+        await cancel_all({task})
+    async with consuming(broker.url, 128, queue) as (_, _, got):
+        await until(lambda: len(got) == 10)
+        assert all(message.redelivered for message in got)
 
 
 async def test_few_failed_jobs_keep_their_slots_until_consumption_stops(broker, monkeypatch):

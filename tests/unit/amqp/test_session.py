@@ -211,7 +211,7 @@ async def test_jobs_of_a_lost_session_come_back_in_their_order(broker):
     async with opened(broker.url, queue=queue) as publishing:
         assert all(await publishing.publish([Publication("", queue, body, "application/json") for body in bodies]))
         for _ in range(3):
-            async with consuming(broker.url, 128, queue) as (_, _, got):
+            async with consuming(broker.url, 12, queue) as (_, _, got):  # The jobs then span three consumers.
                 await until(lambda: len(got) == len(bodies))
                 assert [message.body for message in got] == bodies
 

@@ -1,7 +1,6 @@
 """Check the position that is given for a reference transmitter, before any clock is fitted."""
 
 from collections.abc import Sequence
-from itertools import product, starmap
 from statistics import median
 from typing import Final, NamedTuple
 
@@ -12,7 +11,7 @@ from heimdall.geo.paths import MEAN_RADIUS_M, path_length_m
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.sites import coordinates_of, separations_m
 from heimdall.model.altitudes import Place, is_harmful
-from heimdall.receivers.rounding import STEPS_PER_SIGMA, position_step_m
+from heimdall.receivers.rounding import STEPS_PER_SIGMA, in_metres, position_steps_m
 from heimdall.wire.geo import Point, Receiver
 
 _SKY_WAVE_BELOW_HZ: Final = 30e6
@@ -24,8 +23,6 @@ _DOUBTFUL_BEYOND_M, _MOST_BEYOND_M = 130_000.0, 300_000.0
 
 They are the horizons of mountains of 1,000 and 5,000 m, since the user may have omitted the height.
 """
-_FINEST_SHORT_WAVE_NS: Final = 200.0
-"""Timing sigma that the narrow channels below 30 MHz hardly reach. A finer one shows that the frequency is higher."""
 _WIDE_NETWORK_BASELINES: Final = 3.0
 """Distance, in baselines, up to which a reference beyond the horizon is plausible if its frequency is unknown.
 
@@ -42,15 +39,11 @@ class Doubt(NamedTuple):
     is_conclusive: bool
 
 
-def out_of_reach(
-    place: Point, receivers: Sequence[Receiver], frequency_hz: float | None, sigma_ns: float | None = None
-) -> Doubt | None:
+def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: float | None) -> Doubt | None:
     """Return a doubt if a reference transmitter is far beyond every receiver's range.
 
-    Frequencies below 30 MHz reach beyond the horizon, so there only swapped coordinates are doubted.
-
-    Args:
-        sigma_ns: the sigma of the times of arrival, if the user has stated it.
+    Frequencies below 30 MHz reach beyond the horizon, so there only swapped coordinates are doubted. An unknown
+    frequency may be that low, so the distance alone is not conclusive then.
     """
     if not receivers:
         return None
@@ -61,28 +54,21 @@ def out_of_reach(
         return None
     nearest_m, baseline_m = float(distances_m.min()), max(separations_m(tuple(receivers)), default=0.0)
     is_far = nearest_m > _WIDE_NETWORK_BASELINES * baseline_m
-
-    def is_near(latitude: float, longitude: float) -> bool:
-        away_m = path_length_m((latitude, longitude, 0), (latitudes, longitudes, 0)).min()
-        return bool(away_m < max(baseline_m, _DOUBTFUL_BEYOND_M))
-
+    swapped_m = path_length_m((place.longitude, place.latitude, 0), (latitudes, longitudes, 0)).min()
+    fits_swapped = abs(place.longitude) <= 90 and swapped_m < max(baseline_m, _DOUBTFUL_BEYOND_M)  # noqa: PLR2004 - the pole
     where = (
         f"the reference at {place.latitude:g},{place.longitude:g} is {nearest_m / 1000:,.0f} km from the nearest "
         "receiver, far beyond the horizon"
     )
-    if is_far and abs(place.longitude) <= 90 and is_near(place.longitude, place.latitude):  # noqa: PLR2004 - the pole
+    if is_far and fits_swapped:
         advice = f"latitude comes first, so you probably mean {place.longitude:g},{place.latitude:g}"
         return Doubt(f"{where}: {advice}", is_conclusive=True)
     if frequency_hz < _SKY_WAVE_BELOW_HZ if frequency_hz else not is_far:
         return None
-    has_wrong_sign = any(
-        starmap(is_near, product((place.latitude, -place.latitude), (place.longitude, -place.longitude)))
-    )
-    is_above_short_wave = bool(frequency_hz) or 0 < (sigma_ns or 0) < _FINEST_SHORT_WAVE_NS
     on_short_wave = "" if frequency_hz else "; on long or short wave, give --freq"
     return Doubt(
         f"{where}: check the signs, and that latitude comes first. For an aircraft, give its height{on_short_wave}",
-        is_conclusive=beyond_m > _MOST_BEYOND_M and (is_above_short_wave or has_wrong_sign),
+        is_conclusive=bool(frequency_hz) and beyond_m > _MOST_BEYOND_M,
     )
 
 
@@ -104,12 +90,12 @@ def height_assumed(place: Point, receivers: Sequence[Receiver], sigma_m: float) 
 
 def position_rounded(place: Point, sigma_m: float) -> str | None:
     """Return a warning if the reference's coordinates look rounded by enough to bias the clocks."""
-    rounding_m = position_step_m(place) / STEPS_PER_SIGMA
+    rounding_m = position_steps_m(frozenset({place})).get(place, 0.0) / STEPS_PER_SIGMA
     if rounding_m <= HARMFUL_SIGMAS * sigma_m:
         return None
     return (
         f"the reference's coordinates look rounded. If they are, that biases every later fix by about "
-        f"{rounding_m:,.0f} m: give five decimals or more"
+        f"{in_metres(rounding_m)} m: give them with more digits"
     )
 
 

@@ -173,7 +173,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
                 heard = _references_from_recordings(files, _readings(reading, part, capture), place, report)
         else:
             heard = _references_from_arrivals(stamps, unstated, reading, place)
-        _check_reach(heard, described.time_sigma_ns(), force=force)
+        _check_reach(heard, force=force)
         stated_ns, usual_ns = described.time_sigma_ns(), usual_sigma_ns(heard.receivers)
         sigma_ns = usual_ns if stated_ns is None else stated_ns
         _warn_of_assumptions(heard, clock_sigma_m(heard.receivers, sigma_ns))
@@ -218,8 +218,8 @@ def _object(objection: str | None, *, force: bool) -> None:
         _warn(f"this calibration is probably wrong: {objection}")
 
 
-def _check_reach(heard: _References, sigma_ns: float | None, *, force: bool) -> None:
-    doubt = out_of_reach(heard.place, heard.receivers, heard.frequency_hz, sigma_ns)
+def _check_reach(heard: _References, *, force: bool) -> None:
+    doubt = out_of_reach(heard.place, heard.receivers, heard.frequency_hz)
     if doubt and doubt.is_conclusive:
         _object(doubt.reason, force=force)
     elif doubt:

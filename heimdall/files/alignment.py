@@ -1,7 +1,7 @@
 """Align recordings of free-running receivers to one start time and one sample rate."""
 
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -27,7 +27,7 @@ from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import CF32_BYTES
 from heimdall.receivers.assumptions import Assumptions
 from heimdall.receivers.listed import clock_of
-from heimdall.receivers.rounding import rounded_starts
+from heimdall.receivers.rounding import rounded_starts, start_steps_ns
 from heimdall.support import option
 from heimdall.support.message import Message
 from heimdall.text.instants import write_instant
@@ -72,6 +72,7 @@ class Aligned:
         ignored: the receivers that were excluded.
         is_further: whether this is an additional span, with fewer receivers than the best spans have.
         is_by_order: whether the files were matched with the user's receivers by their order, not by their names.
+        start_steps_ns: the step to which each receiver's start times may be rounded, judged by all its recordings.
         notes: messages for the user about how the files were read.
     """
 
@@ -88,6 +89,7 @@ class Aligned:
     index: int = 0
     is_further: bool = False
     is_by_order: bool = False
+    start_steps_ns: Mapping[str, float] = field(default_factory=dict, hash=False)
     notes: tuple[str, ...] = ()
 
     @property
@@ -124,7 +126,8 @@ class Aligned:
             suspects["start_rounded"] = _ROUNDED.format(", ".join(rounded))
         inside_s = tuple(sorted((start_s, end_s) for start_s, end_s in marked_s if start_s < end_s))
         starts_ns = {stream.receivers[0]: start_of(stream) for stream in self.streams if _id(stream) in free_running_s}
-        return Assumptions(overridden_m, free_running_s, inside_s, suspects, rounded=rounded_starts(starts_ns))
+        steps = rounded_starts(starts_ns, self.start_steps_ns)
+        return Assumptions(overridden_m, free_running_s, inside_s, suspects, rounded=steps)
 
     def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
         """Read the same time range from every stream.
@@ -214,6 +217,10 @@ def align(
         *_rest_notes([stream for stream in usable if _id(stream[0]) in present], spans),
         *_frequency_notes(title, [*overlaps, *spans[len(best) :]]),
     ]
+    steps_ns = start_steps_ns(
+        {_id(stream[0]): list(map(start_of, stream)) for stream in usable if stream},
+        {capture.sample_rate for stream in usable for capture in stream},
+    )
     numbered = sorted(enumerate(spans), key=lambda pair: pair[1].start_ns)
     return [
         Aligned(
@@ -229,6 +236,7 @@ def align(
             ignored=(*ignored, *_absent(present, span)),
             index=index,
             is_further=index >= len(best),
+            start_steps_ns=steps_ns,
             notes=tuple(notes if index == numbered[0][0] else ()),
         )
         for index, span in numbered

@@ -4,6 +4,7 @@ Only times of arrival are compared, so no fix is needed, and the multipath that 
 """
 
 import math
+from collections.abc import Mapping
 from typing import Final
 
 import numpy as np
@@ -24,15 +25,17 @@ _NEW_IF_MOVED: Final = 0.7
 """Probability that a reception is at a new receiver, if the transmitter has been carried far away."""
 _FEWEST_SHARED: Final = 3
 """Number of known receivers from which their timestamps alone decide."""
-_RESTING_WINDOWS: Final = 3
-"""Number of windows within which a second move shows that a source keeps moving, and after which it has come to rest.
+_ALLOWANCE: Final = 0.3
+"""Evidence of motion that each packet takes away. It is about half of what a harmful lag adds."""
+_MAY_BE_MOVING, _KEEPS_MOVING = 4.0, 7.0
+"""Evidence above which a packet is located alone, and above which the user is told that the source keeps moving.
 
-The slowest harmful drift takes two windows to show.
+By chance, about 2 % of a resting source's packets exceed the first.
 """
-_JUMP_SIGMAS: Final = 5.0
-"""Typical change of the timestamps that shows a jump. A source that drifts is noticed before that."""
-_ANCHOR_WINDOWS: Final = 2
-"""Age at which an anchor is replaced. A drift that takes longer to show hardly biases the fix of one window."""
+_MOST_EVIDENCE: Final = 15.0
+"""Limit on the evidence. From there, pooling resumes about 40 packets after a source has come to rest."""
+_LARGEST_SIGMAS: Final = 3.0
+"""Limit on a timestamp's departure from the pool, so that an outlier does not decide the direction."""
 
 
 class OutlierShare:
@@ -88,61 +91,62 @@ def _of_new_receivers(before: PooledTimes, new: int, known: int) -> float:
     return max(0.0, new * math.log(_NEW_IF_MOVED / if_still) + known * math.log((1 - _NEW_IF_MOVED) / (1 - if_still)))
 
 
-def has_jumped(before: PooledTimes, packet: Packet) -> bool:
-    """Return whether a packet comes from farther away than the source can have drifted unnoticed."""
-    own = [index for index, name in enumerate(packet.ids) if name in before.ids]
-    if len(own) < _FEWEST_SHARED:
-        return True
-    changes_ns = packet.times_ns[own] - before.times_ns[[before.ids.index(packet.ids[index]) for index in own]]
-    return bool(changes_ns.std(ddof=1) > _JUMP_SIGMAS * np.median(packet.sigmas_ns[own]))
-
-
 class Wandering:
     """Notices a source that keeps moving, also one that is too slow for any single packet to show it.
+
+    A pool lags behind such a source, so successive packets depart from it in the same direction. At rest, their
+    directions are unrelated, whatever the true sigma is. The evidence is the cumulative sum (Page's CUSUM) of that
+    correlation, in standard errors.
 
     Args:
         window: the number of packets that are pooled.
     """
 
-    __slots__ = ("_anchor", "_log_odds", "_since_anchor", "_since_move", "_window", "keeps_moving")
+    __slots__ = ("_departures", "_evidence", "_since_move", "_window")
 
     def __init__(self, window: int) -> None:
         self._window = window
-        self._anchor: PooledTimes | None = None
-        self._since_anchor, self._since_move, self._log_odds = 0, math.inf, 0.0
-        self.keeps_moving = False
+        self._departures: dict[str, float] = {}
+        self._since_move, self._evidence = math.inf, 0.0
 
-    def log_odds_of_drift(self, times: PooledTimes, outlier_share: float) -> float:
-        """Take the pooled times after a packet, and return the log odds that they have left an earlier position.
+    @property
+    def may_be_moving(self) -> bool:
+        """Whether there is enough evidence of motion to locate the latest packet alone."""
+        return self._evidence > _MAY_BE_MOVING
 
-        The first full window is the anchor. Each later one that shares no packet with the one before adds its evidence.
-        """
-        self._since_anchor += 1
-        if self._anchor is None:
-            if times.packets == self._window:
-                self._anchor, self._since_anchor, self._log_odds = times, 0, 0.0
-            return 0.0
-        if self._since_anchor % self._window == 0:
-            known = {name for name, count in zip(self._anchor.ids, self._anchor.counts, strict=True) if count > 1}
-            sure = [index for index, name in enumerate(times.ids) if times.counts[index] > 1 and name in known]
-            if len(sure) >= _FEWEST_SHARED:
-                sigmas_ns = (times.single_ns / np.sqrt(times.counts))[sure]
-                window = Packet(tuple(times.ids[index] for index in sure), times.times_ns[sure], sigmas_ns)
-                log_odds = log_odds_of_move(self._anchor, window, outlier_share)
-                self._log_odds = max(0.0, self._log_odds + log_odds)
-            if not self._log_odds and self._since_anchor >= _ANCHOR_WINDOWS * self._window:
-                self._anchor, self._since_anchor = times, 0
-        return self._log_odds
+    @property
+    def keeps_moving(self) -> bool:
+        """Whether the evidence is strong enough to report."""
+        return self._evidence > _KEEPS_MOVING
 
-    def note(self, *, has_moved: bool, is_jump: bool) -> None:
-        """Count a packet, and decide whether the source keeps moving. One that rests between its jumps does not."""
+    def note(self, before: PooledTimes, packet: Packet, *, has_moved: bool) -> None:
+        """Take a packet and the pool before it. Two moves within one window are full evidence."""
+        earlier, self._departures = self._departures, _departures(before, packet)
+        evidence = self._evidence + _correlation(earlier, self._departures) - _ALLOWANCE
         self._since_move += 1
-        is_recent = self._since_move <= (1 if is_jump else _RESTING_WINDOWS) * self._window
         if has_moved:
-            self.keeps_moving, self._since_move, self._anchor = is_recent, 0, None
-        elif not is_recent:
-            self.keeps_moving = False
+            if self._since_move <= self._window:
+                evidence = _MOST_EVIDENCE
+            self._since_move, self._departures = 0, {}
+        self._evidence = min(max(evidence, 0.0), _MOST_EVIDENCE)
 
-    def forget_anchor(self) -> None:
-        """Drop the earlier position, because a receiver has moved."""
-        self._anchor = None
+
+def _departures(before: PooledTimes, packet: Packet) -> dict[str, float]:
+    """Return by how many sigmas each timestamp departs from the pool, apart from the time of sending."""
+    own = [index for index, name in enumerate(packet.ids) if name in before.ids]
+    if len(own) < _FEWEST_SHARED:
+        return {}
+    names = [packet.ids[index] for index in own]
+    changes_ns = packet.times_ns[own] - before.times_ns[list(map(before.ids.index, names))]
+    sigmas = (changes_ns - np.median(changes_ns)) / packet.sigmas_ns[own]
+    return dict(zip(names, sigmas.clip(-_LARGEST_SIGMAS, _LARGEST_SIGMAS).tolist(), strict=True))
+
+
+def _correlation(earlier: Mapping[str, float], later: Mapping[str, float]) -> float:
+    """Return the correlation of two packets' departures, in standard errors. Departures below a sigma count less."""
+    pairs = np.array([(earlier[name], later[name]) for name in later if name in earlier])
+    if len(pairs) < _FEWEST_SHARED:
+        return 0.0
+    first, second = (pairs - pairs.mean(axis=0)).T
+    freedom = len(pairs) - 1
+    return float(first @ second) / max(math.sqrt((first @ first) * (second @ second)), freedom) * math.sqrt(freedom)

@@ -13,7 +13,7 @@ from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.sites import separations_m, well_placed
 from heimdall.pooling.confirmation import usable
 from heimdall.pooling.fit import Packet, PooledTimes, pooled_times
-from heimdall.pooling.motion import OutlierShare, Wandering, has_jumped, log_odds_of_move
+from heimdall.pooling.motion import OutlierShare, Wandering, log_odds_of_move
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrival, Arrivals
 
@@ -47,7 +47,7 @@ class Pooled(NamedTuple):
         packets: the number of transmissions in the job, including this one.
         has_moved: whether the source's earlier transmissions were dropped, because it has moved.
         surplus: the ids of receivers for which the job has no room.
-        keeps_moving: whether the source has moved again and again, so that its transmissions are not pooled.
+        keeps_moving: whether the source keeps moving, so that its transmissions are not pooled.
     """
 
     job: Arrivals
@@ -157,8 +157,6 @@ class _Source:
         log_odds = max((suspicion.log_odds for suspicion in suspicions), default=0.0)
         has_risen = log_odds > max((suspicion.log_odds for suspicion in self._suspicions), default=0.0)
         has_moved = log_odds >= _MOVED
-        # A wrong timestamp can make one packet look like a jump, but hardly two.
-        is_jump = has_moved and all(has_jumped(suspicions[0].before, each) for each in (self._packets[-1], packet))
         if has_moved:
             # The previous packet is from the new position too, unless the source is still under way.
             is_alike = log_odds_of_move(pooled_times([packet]), self._packets[-1], outliers.value) < 0
@@ -166,15 +164,13 @@ class _Source:
         self._packets = [*self._packets[1 - PACKETS :], packet]
         times = pooled_times(self._packets)
         outliers.add(times)
-        if not has_moved and self._wandering.log_odds_of_drift(times, outliers.value) >= _MOVED:
-            has_moved, self._packets, suspicions, times = True, [packet], [], pooled_times([packet])
-        self._wandering.note(has_moved=has_moved, is_jump=is_jump)
+        if self._suspicions:
+            self._wandering.note(self._suspicions[-1].before, packet, has_moved=has_moved)
         self._places = {name: self._places[name] for earlier in self._packets for name in earlier.ids}
         remaining = [suspicion for suspicion in suspicions if suspicion.log_odds > _REFUTED]
         self._suspicions = [*remaining[1 - _LATEST_MOVES :], _Suspicion(times)]
-        keeps_moving = self._wandering.keeps_moving
-        if times.packets == 1 or keeps_moving or (has_risen and _DOUBTFUL <= log_odds < _MOVED):
-            return Pooled(job, has_moved=has_moved, keeps_moving=keeps_moving)
+        if times.packets == 1 or self._wandering.may_be_moving or (has_risen and _DOUBTFUL <= log_odds < _MOVED):
+            return Pooled(job, has_moved=has_moved, keeps_moving=self._wandering.keeps_moving)
         return self._as_job(job, times, origin_ns)._replace(has_moved=has_moved)
 
     def _place_receivers(self, job: Arrivals, packet: Packet) -> None:
@@ -195,7 +191,6 @@ class _Source:
                 ids = tuple(packet.ids[index] for index in kept)
                 packets.append(Packet(ids, packet.times_ns[kept], packet.sigmas_ns[kept]))
         self._packets, self._suspicions = packets, [_Suspicion(pooled_times(packets))] if packets else []
-        self._wandering.forget_anchor()
 
     def _as_job(self, latest: Arrivals, times: PooledTimes, origin_ns: int) -> Pooled:
         places, times_ns = [self._places[name] for name in times.ids], times.times_ns.tolist()

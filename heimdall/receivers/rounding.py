@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 import numpy as np
+from numpy.typing import ArrayLike, NDArray
 
 from heimdall.geo.local_frame import is_local
 from heimdall.geo.paths import METRES_PER_NS
@@ -22,18 +23,20 @@ from heimdall.wire.time import NANOSECONDS
 
 STEPS_PER_SIGMA: Final = math.sqrt(12)
 """Ratio of a quantisation step to the standard deviation of its uniformly distributed error."""
-_DECIMALS: Final = (1, 2, 3, 4)
-"""Numbers of decimals that count as rounding. Five decimals of a degree are a metre, and as good as a survey."""
-_WRITTEN_DEGREES: Final = 5e-8
-"""Error of a coordinate that was written with seven decimals."""
-_SEXAGESIMAL_STEPS: Final = (1 / 60, 1 / 3600)
-_CONVERTED_DEGREES: Final = 5e-7
-"""Whole minutes and seconds of arc count as rounding too, if they were converted to six decimals or more.
-
-A precise position is that close to whole seconds in one case of 77,000.
-"""
-_START_STEPS_NS: Final = (100_000, 10_000, 1000)
-"""Steps to which start times may be rounded. A precise one is a multiple of the finest in one case of 1,000."""
+_MOST_DECIMALS: Final = 9
+"""Number of decimals that are examined: nanoseconds, or a tenth of a millimetre."""
+_DIVISORS: Final = np.sort([2.0**a * 3**b * 5**c for a in range(28) for b in range(4) for c in range(9)])
+"""The numbers of parts into which a format may divide a degree or a second: decimal, sexagesimal, binary or mixed."""
+_COARSEST_DEG, _COARSEST_S = 0.1, 1e-3
+"""The largest steps that are reported. A value that is rounder still is so by design."""
+_BY_CHANCE: Final = 2e-3
+"""Largest probability that precise values fit one of the steps that are tried."""
+_HALF: Final = 0.501
+"""Largest error of a written value, in units of its last digit. It has room for the errors of arithmetic."""
+_SINGLE_TOLERANCE_DEG: Final = 5e-8
+"""Error of a value in single precision that was then written with seven decimals."""
+_FINEST_SIGMA_NS: Final = 1.0
+"""Clock sigma of a receiver that states none. Nine decimals of a second, or five of a degree, do not matter then."""
 _PASSING_SIGMAS: Final = 2.6
 """Residual up to which a fix with one spare receiver passes the consistency test."""
 _UNNOTICED: Final = 0.25
@@ -41,11 +44,11 @@ _UNNOTICED: Final = 0.25
 _WORDS: Final = {
     "position_rounded": (
         "the coordinates of {names} look rounded. If they are, that causes range errors of about "
-        "{sigma_m:,.0f} m, which the ellipse does not include: give five decimals or more"
+        "{sigma_m} m, which the ellipse does not include: give them with more digits"
     ),
     "start_rounded": (
-        "the start times of {names} look rounded to a microsecond or more. If they are, that causes range errors of "
-        "about {sigma_m:,.0f} m, which the ellipse does not include: give them to the nanosecond"
+        "the start times of {names} look rounded. If they are, that causes range errors of about "
+        "{sigma_m} m, which the ellipse does not include: give them to the nanosecond"
     ),
 }
 
@@ -77,56 +80,117 @@ class Rounded:
             passes = min(_PASSING_SIGMAS * sigma_m / rounding_m, 1.0) ** (len(heard) - UNAMBIGUOUS_RECEIVERS)
             if rounding_m <= HARMFUL_SIGMAS * sigma_m or passes < _UNNOTICED:
                 return None
-        return _WORDS[self.code].format(names=abridged(names), sigma_m=rounding_m)
+        return _WORDS[self.code].format(names=abridged(names), sigma_m=in_metres(rounding_m))
+
+
+def in_metres(length_m: float) -> str:
+    """Format a length without its unit, with decimals only if it is below a metre."""
+    return f"{length_m:,.0f}" if length_m >= 1 else f"{length_m:.1g}"
 
 
 def rounded_positions(receivers: Iterable[Receiver]) -> tuple[Rounded, ...]:
     """Return the rounding of geographic positions, if it can matter beside the receivers' clock sigmas."""
-    return _harmful("position_rounded", [(receiver, position_step_m(receiver.geolocation)) for receiver in receivers])
+    receivers = list(receivers)
+    steps_m = position_steps_m(frozenset(receiver.geolocation for receiver in receivers))
+    return _harmful("position_rounded", [(receiver, steps_m.get(receiver.geolocation, 0.0)) for receiver in receivers])
 
 
-def rounded_starts(starts_ns: Mapping[Receiver, int]) -> tuple[Rounded, ...]:
-    """Return the rounding of recordings' start times to microseconds, if it can matter.
+def start_steps_ns(starts_ns: Mapping[str, Collection[int]], rates_hz: Collection[float]) -> dict[str, float]:
+    """Return the step to which each receiver's start times may be rounded, by receiver id.
+
+    Args:
+        starts_ns: the start times of all of each receiver's recordings.
+        rates_hz: their sample rates.
+    """
+    fractions_s = {name: frozenset(ns % NANOSECONDS / NANOSECONDS for ns in own) for name, own in starts_ns.items()}
+    every_s = frozenset().union(*fractions_s.values())
+    last_digit_s = _last_digit(every_s)
+    # Starts on ticks of the sample clock are exact, unless every value with so few digits is a tick.
+    if any(last_digit_s < 1 / rate and _fit(every_s, rate, 1 / NANOSECONDS) for rate in rates_hz):
+        return {}
+    shared_s = _step(every_s, last_digit_s, _COARSEST_S)
+    return {name: NANOSECONDS * _step(own_s, shared_s, _COARSEST_S) for name, own_s in fractions_s.items()}
+
+
+def rounded_starts(starts_ns: Mapping[Receiver, int], steps_ns: Mapping[str, float]) -> tuple[Rounded, ...]:
+    """Return the rounding of one job's start times, if it can matter.
 
     Recordings that start at the same fraction of a second were triggered, and not rounded.
     """
     if len({start_ns % NANOSECONDS for start_ns in starts_ns.values()}) <= 1:
         return ()
-    # Recorders of one network write the same number of decimals, so a coarser step of one of them is chance.
-    steps_ns = {
-        receiver: step_ns
-        for receiver, start_ns in starts_ns.items()
-        if (step_ns := next((step_ns for step_ns in _START_STEPS_NS if not start_ns % step_ns), 0))
-    }
-    step_m = min(steps_ns.values(), default=0) * METRES_PER_NS
-    return _harmful("start_rounded", [(receiver, step_m) for receiver in steps_ns])
+    steps_m = [(receiver, steps_ns.get(receiver.id, 0.0) * METRES_PER_NS) for receiver in starts_ns]
+    return _harmful("start_rounded", steps_m)
 
 
 def _harmful(code: str, steps_m: Iterable[tuple[Receiver, float]]) -> tuple[Rounded, ...]:
     sigmas_m = {
         receiver.id: step_m / STEPS_PER_SIGMA
         for receiver, step_m in steps_m
-        if step_m / STEPS_PER_SIGMA > HARMFUL_SIGMAS * (receiver.time_sigma_ns or 0.0) * METRES_PER_NS
+        if step_m / STEPS_PER_SIGMA > HARMFUL_SIGMAS * (receiver.time_sigma_ns or _FINEST_SIGMA_NS) * METRES_PER_NS
     }
     return (Rounded(code, sigmas_m),) if sigmas_m else ()
 
 
+@lru_cache(maxsize=1024)
+def position_steps_m(places: frozenset[Point]) -> dict[Point, float]:
+    """Return the step to which each position may be rounded. Local metres are often round by design, so they have none.
+
+    The step may show in a position's own two coordinates, in all latitudes, in all longitudes, or only in all of these.
+    """
+    geographic = {place: _as_typed(place) for place in places if not is_local(place.latitude, place.longitude)}
+    if not geographic:
+        return {}
+    columns = [frozenset(column) for column in zip(*geographic.values(), strict=True)]
+    every_deg = columns[0] | columns[1]
+    last_digit_deg = _last_digit(every_deg)
+    shared_deg = _step(every_deg, last_digit_deg, _COARSEST_DEG)
+    # A format with significant digits gives each column its own number of decimals. It takes a network to show that.
+    is_network = len(geographic) >= UNAMBIGUOUS_RECEIVERS
+    columns_deg = [_step(each, _last_digit(each) if is_network else last_digit_deg, _COARSEST_DEG) for each in columns]
+    steps_m = {}
+    for place, degrees in geographic.items():
+        own_deg = _step(frozenset(degrees), shared_deg, _COARSEST_DEG)
+        lengths_m = zip(columns_deg, degree_lengths_m(place.latitude), strict=True)
+        steps_m[place] = math.hypot(*(max(deg, own_deg) * m for deg, m in lengths_m)) / math.sqrt(2)
+    return steps_m
+
+
 @lru_cache(maxsize=4096)
-def position_step_m(place: Point) -> float:
-    """Return the step to which both coordinates may be rounded, or 0. Local metres are often round by design."""
-    if is_local(place.latitude, place.longitude):
-        return 0.0
-    step_deg = max(_steps_deg(place.latitude) & _steps_deg(place.longitude), default=0.0)
-    return step_deg and step_deg * math.hypot(*degree_lengths_m(place.latitude)) / math.sqrt(2)
+def _step(values: frozenset[float], precision: float, coarsest: float) -> float:
+    """Return the largest step of which all values are multiples, unless chance could explain that.
+
+    A precise value fits a step with the probability digit / step. That falls with each further value, and rises with
+    each further step that is tried.
+
+    Args:
+        precision: a step that these values are known to have, such as their last digit. It is the least one returned.
+    """
+    digit = min(_last_digit(values), coarsest)
+    divisors = _DIVISORS[(_DIVISORS * coarsest >= 1) & (_DIVISORS * digit < 1)]
+    chances = (divisors * max(digit, precision)) ** len(values) * np.arange(1, len(divisors) + 1)
+    found = divisors[_fit(values, divisors, digit) & (chances <= _BY_CHANCE)]
+    if len(found):
+        return float(1 / found[0])
+    # Zeros at the end have shortened the values, which is one try for each number of decimals.
+    return digit if (precision / digit) ** len(values) * _MOST_DECIMALS <= _BY_CHANCE else min(precision, coarsest)
 
 
-def _steps_deg(degrees: float) -> set[float]:
-    """Return the usual steps of which a coordinate is a multiple."""
-    decimal = {10.0**-decimals for decimals in _DECIMALS if _is_rounded(degrees, decimals)}
-    return decimal | {step for step in _SEXAGESIMAL_STEPS if abs(math.remainder(degrees, step)) <= _CONVERTED_DEGREES}
+def _fit(values: Collection[float], divisors: ArrayLike, digit: float) -> NDArray[np.bool_]:
+    """Return for each divisor whether all values are multiples of its inverse, to within half of their last digit."""
+    parts = np.multiply.outer(list(values), divisors)
+    return np.asarray((np.abs(parts - parts.round()) <= np.multiply(divisors, _HALF * digit)).all(axis=0))
 
 
-def _is_rounded(degrees: float, decimals: int) -> bool:
-    """Return whether a coordinate has no more decimals, also if it has since been stored in single precision."""
-    rounded = round(degrees, decimals)
-    return degrees == rounded or math.isclose(degrees, np.float32(rounded), rel_tol=0, abs_tol=_WRITTEN_DEGREES)
+def _last_digit(values: frozenset[float]) -> float:
+    """Return the value of the last decimal place that any of the values uses."""
+    decimals = (len(f"{value:.{_MOST_DECIMALS}f}".rstrip("0").partition(".")[2]) for value in values)
+    return 10.0 ** -max(decimals, default=0)
+
+
+def _as_typed(place: Point) -> tuple[float, ...]:
+    """Return the latitude and longitude, without the digits that storing them in single precision has added."""
+    degrees = place.latitude, place.longitude
+    if all(abs(value - float(np.float32(value))) <= _SINGLE_TOLERANCE_DEG for value in degrees):
+        return tuple(float(str(np.float32(value))) for value in degrees)
+    return degrees

@@ -57,6 +57,8 @@ _UNDERSTATED_IF_LATE: Final = 0.9
 The two mistakes differ in cost. A needless refit adds about a tenth to the error, and the ellipse allows for it. Least
 squares through several reflections have ten times the error.
 """
+_UNDERSTATED_IF_BLAMING: Final = 0.1
+"""Probability of understated sigmas up to which the refit names receivers. It should be right nine times in ten."""
 _MOVED_SHARE: Final = 0.1
 """Share of its distance from the network's centre by which a consistent fix must move for the refit to replace it.
 
@@ -148,13 +150,15 @@ class _RobustFit(Fit):
         is_new = has_failed | has_moved | is_set((disbelieved - left_out).squared().sum())
         believed = self._count - disbelieved.sum()
         blames_early = is_set((disbelieved * (new_residual < 0.0).double()).sum())
-        is_likely = understated < blames_early.where(0.5, _UNDERSTATED_IF_LATE)
         # Any three arrivals fit, so a refit that believes only three has guessed which receivers are to blame.
-        is_proven = is_likely & ~fewer(believed, UNKNOWNS + 1)
+        is_checked = ~fewer(believed, UNKNOWNS + 1)
+        is_proven = is_checked & (understated < blames_early.where(0.5, _UNDERSTATED_IF_LATE))
         # Outside the network, least squares turn a reflection into a far larger error, so even a guess is safer.
         is_safer = is_proven | (outwards.dot(outwards) > self._radius.squared())
         is_better = is_new & is_safer & ~fewer(believed, UNKNOWNS)
-        pairs = (summary.packed, present.packed), (new_residual, residual), (disbelieved, left_out)
+        # An unsure refit may move the fix, but it blames no further receiver.
+        blamed = (is_checked & (understated < _UNDERSTATED_IF_BLAMING)).where(disbelieved, disbelieved * left_out)
+        pairs = (summary.packed, present.packed), (new_residual, residual), (blamed, left_out)
         return [is_better.where(new, old) for new, old in pairs]
 
     def _descend(self, present: Summary, left_out: Symbol) -> tuple[Candidate, Symbol, Symbol]:

@@ -1,25 +1,20 @@
-"""Word the diagnosis of timestamps' residuals: what is wrong, and what to do."""
+"""Word the diagnosis of timestamps' residuals: what was seen, and what to check."""
 
 from typing import Final
 
 from heimdall.stamps.resolution import duration
 from heimdall.stamps.scatter import Contradiction
-from heimdall.stamps.steady import Explanation, SteadyError
+from heimdall.stamps.steady import SteadyResidual
 
-_CAUSES: Final = {
-    "clock": "the clock of {receiver} is {amount}: correct it, or measure it with `heimdall calibrate`",
-    "position": "the position of {receiver} is wrong: check its coordinates",
-    "height": "the height is wrong: give the transmitter's height and every receiver's altitude above the ellipsoid",
-    "delays": "each receiver has a constant delay: measure the delays with `heimdall calibrate`",
-    "positions": "several receivers' positions are wrong: check their unit, and that no names are swapped",
-}
-_CHECK_ALL: Final = (
-    "Check the receivers' positions, their unit and the height, and measure the clocks with `heimdall calibrate`"
+_MOST_LISTED: Final = 4
+_CHANGES: Final = {None: "with no trend", "time": "changing with time", "position": "changing with the fix's position"}
+_CHECKS: Final = (
+    "One receiver's error can show in the others' residuals. Possible causes: (1) A blocked path: check the line of "
+    "sight. Only then is a larger sigma the remedy. (2) A clock or a delay: {clocks}. (3) A position or a height: "
+    "check the receivers' coordinates, units and names, and the transmitter's height"
 )
-_FEW_PLACES: Final = (
-    "The transmissions come from too few positions to tell the cause. {}. If all of these are right, the cause is "
-    "multipath, which the sigma must cover"
-)
+_UNCORRECTED: Final = "check the clocks' lock, and measure them with `heimdall calibrate`"
+_CORRECTED: Final = "the clocks are already corrected, so check the calibration's age and its reference's position"
 
 
 def advice_on(contradiction: Contradiction, *, by_option: bool) -> str:
@@ -29,15 +24,18 @@ def advice_on(contradiction: Contradiction, *, by_option: bool) -> str:
         by_option: whether the clock sigma came from `--time-sigma`, so that the advice should name that option.
     """
     ratio, count = contradiction.ratio, contradiction.transmissions
-    if contradiction.steady:
+    if steady := contradiction.steady:
+        more = f", and at {len(steady) - _MOST_LISTED} more" if len(steady) > _MOST_LISTED else ""
         return (
-            f"the residuals of {count} transmissions are {ratio:,.1f} times their sigma, but they are steady, so a "
-            f"larger sigma would only hide the error. {_causes(contradiction.steady)}"
-        )
+            f"the residuals of {count} transmissions are {ratio:,.1f} times their sigma, and they are steady at "
+            f"{', '.join(map(_described, steady[:_MOST_LISTED]))}{more}. "
+        ) + _CHECKS.format(clocks=_CORRECTED if contradiction.is_calibrated else _UNCORRECTED)
     sigma = duration(contradiction.time_sigma_ns, 2)
     size = f"{ratio:.1f} times too small" if ratio > 1 else f"{1 / ratio:.1f} times too large"
     typed = sigma.replace(" ", "").replace("µ", "u")
     remedy = f"give --time-sigma {typed}" if by_option else "correct the receivers' time_sigma_ns"
+    if ratio > 1:  # With few transmissions or receivers, these errors can look like scatter.
+        remedy += ", unless a position, a clock or the height is wrong"
     lead = "even without the steady error, " if contradiction.is_remainder else ""
     return (
         f"{lead}the ellipses are {size}: in {count} transmissions with redundant receivers, the timestamps scatter by "
@@ -45,18 +43,6 @@ def advice_on(contradiction: Contradiction, *, by_option: bool) -> str:
     )
 
 
-def _causes(steady: SteadyError) -> str:
-    if steady.has_few_places:
-        suspects = {explanation.receiver for explanation in steady.explanations if explanation.receiver}
-        check = f"Check the position and the clock of {min(suspects)} first. " if len(suspects) == 1 else ""
-        return _FEW_PLACES.format(check + _CHECK_ALL)
-    if not steady.explanations:
-        return f"No single cause fits. {_CHECK_ALL}"
-    first, *others = map(_cause, steady.explanations)
-    return ". Or ".join([f"Probably {first}", *others])
-
-
-def _cause(explanation: Explanation) -> str:
-    amount = f"{duration(abs(explanation.late_ns), 2)} {'late' if explanation.late_ns > 0 else 'early'}"
-    cause = _CAUSES[explanation.cause].format(receiver=explanation.receiver, amount=amount)
-    return f"{cause}. A blocked path has the same effect" if explanation.late_ns > 0 else cause
+def _described(steady: SteadyResidual) -> str:
+    values = (f"{duration(abs(value_ns), 2)} {'early' if value_ns < 0 else 'late'}" for value_ns in steady.values_ns)
+    return f"{steady.receiver} ({' to '.join(values)}, {_CHANGES[steady.changes_with]})"

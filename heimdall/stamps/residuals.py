@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Self
 
 import numpy as np
+from numpy.typing import NDArray
 
 from heimdall.geo.joint_fit import Floats
 from heimdall.geo.sites import east_north_up_m, longest_baseline_ns
@@ -18,7 +19,7 @@ from heimdall.model.propagation import PathPrior, path_prior
 from heimdall.stamps.receptions import FEWEST_STAMPS
 from heimdall.wire.job import Arrival, Arrivals
 
-_NORMAL_95: Final = 1.645
+_NORMAL_95, _NORMAL_99 = 1.645, 2.326
 _LOST_BY_CAP: Final = 0.1
 """Bias correction for χ² values that have been capped at their 95 % quantile.
 
@@ -95,6 +96,10 @@ class Residuals:
         residuals_ns = [measured[arrival.id] for arrival in arrivals]
         return cls(arrivals, residuals_ns, place, prior, left_out.intersection(measured), of_all, of_used)
 
+    def least_squares_ns(self) -> Floats:
+        """Return the residuals that a fit of all `arrivals` would leave, with no receiver left out."""
+        return _refitted(self.arrivals, self.residuals_ns, self.fix) * list(map(sigma_ns, self.arrivals))
+
     def without(self, names: Container[str]) -> Misfit:
         """Return the misfit of all other receivers, whichever ones the model has left out."""
         residuals_ns = {arrival.id: ns for arrival, ns in zip(self.arrivals, self.residuals_ns, strict=True)}
@@ -109,9 +114,7 @@ def sigma_ns(arrival: Arrival) -> float:
 
 def sigma_ratio(squares: Floats, degrees: Floats) -> float:
     """Estimate the ratio of the true sigma to the specified one from the misfits of several fixes."""
-    # Wilson and Hilferty: the cube root of χ²/n is nearly normal.
-    variance = 2 / (9 * degrees)
-    cap = degrees * (1 - variance + _NORMAL_95 * np.sqrt(variance)) ** 3
+    cap = _chi_square_quantile(degrees, _NORMAL_95)
     expected = (degrees - _LOST_BY_CAP).sum()
     squared_ratio = float(np.median(squares / degrees))
     for _ in range(_STEPS):
@@ -119,6 +122,17 @@ def sigma_ratio(squares: Floats, degrees: Floats) -> float:
         if math.isclose(before, squared_ratio, rel_tol=1e-6):
             break
     return math.sqrt(squared_ratio)
+
+
+def are_consistent(squares: Floats, degrees: Floats) -> NDArray[np.bool_]:
+    """Return which misfits pass the consistency test, which allows 1 % of false alarms."""
+    return squares < _chi_square_quantile(degrees, _NORMAL_99)
+
+
+def _chi_square_quantile(degrees: Floats, normal_quantile: float) -> Floats:
+    """Convert a quantile of the normal distribution. The cube root of χ²/n is nearly normal (Wilson and Hilferty)."""
+    variance = 2 / (9 * degrees)
+    return np.asarray(degrees * (1 - variance + normal_quantile * np.sqrt(variance)) ** 3)
 
 
 def _before_pooling(residuals_ns: Mapping[str, float], job: Arrivals, pooled: Arrivals) -> dict[str, float]:
@@ -139,13 +153,18 @@ def _misfit(
     """Return the misfit after a linearised refit of the position and the time of transmission."""
     if len(arrivals) <= FEWEST_STAMPS:
         return Misfit(0.0, 0.0)
+    remaining = _refitted(arrivals, [residuals_ns[arrival.id] for arrival in arrivals], fix)
+    return Misfit(float(remaining @ remaining), len(arrivals) - FEWEST_STAMPS - spent)
+
+
+def _refitted(arrivals: Sequence[Arrival], residuals_ns: Sequence[float], fix: tuple[float, float, float]) -> Floats:
+    """Return the residuals, in sigmas, of a least-squares fit that is linearised at the fix."""
     towards = east_north_up_m([arrival.geolocation.coordinates for arrival in arrivals], fix)
     towards /= np.maximum(np.linalg.norm(towards, axis=1, keepdims=True), np.finfo(float).tiny)
     sigmas_ns = np.array(list(map(sigma_ns, arrivals)))
     slopes = np.column_stack([towards[:, :2], np.ones(len(arrivals))]) / sigmas_ns[:, np.newaxis]
-    errors = np.array([residuals_ns[arrival.id] for arrival in arrivals]) / sigmas_ns
-    remaining = errors - slopes @ np.linalg.lstsq(slopes, errors)[0]
-    return Misfit(float(remaining @ remaining), len(arrivals) - FEWEST_STAMPS - spent)
+    errors = np.array(residuals_ns) / sigmas_ns
+    return np.asarray(errors - slopes @ np.linalg.lstsq(slopes, errors)[0])
 
 
 def _spent_on_height(prior: PathPrior, path: Mapping[str, Any]) -> float:

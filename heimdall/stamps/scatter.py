@@ -1,8 +1,8 @@
-"""Diagnose from a sample of fixes whether their residuals match the specified sigma, and if not, why."""
+"""Diagnose from a sample of fixes whether their residuals match the specified sigma, and if not, how they differ."""
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from operator import attrgetter
 from typing import Final
@@ -10,10 +10,23 @@ from typing import Final
 import numpy as np
 
 from heimdall.stamps.receptions import FEWEST_STAMPS
-from heimdall.stamps.residuals import Misfit, Residuals, sigma_ratio
-from heimdall.stamps.steady import SteadyError, steady_error
+from heimdall.stamps.residuals import Misfit, Residuals, are_consistent, sigma_ratio
+from heimdall.stamps.steady import SteadyResidual, steady_residuals
 from heimdall.wire.job import Arrivals
 
+MISLEADING: Final = 3.0
+"""Ratio of the measured to the specified timing sigma above which fixes get a warning.
+
+At this ratio, a 95 % error ellipse contains the true position only 28 % of the time. At lower ratios, the
+`inconsistent` flag is left to single out the fixes with bad timestamps.
+"""
+_SOUND_MISFIT: Final = 1.5
+"""Mean χ² per degree of freedom of the consistent fixes, below which they are sound, and not just lucky.
+
+Sound fixes give about 1. Those that pass by luck are spread over the whole range of the test, and give about 2.2.
+"""
+_STEADY_SHARE: Final = 0.5
+"""Share of the residuals' variance that a lone steady receiver must cause. One among several may be chance."""
 _ALL_OF_FIRST: Final = 60
 """Number of transmissions at the start of the input that are all used to estimate the timing noise.
 
@@ -58,14 +71,18 @@ class Contradiction:
         ratio: the size of the residuals, divided by the specified sigma.
         transmissions: the number of transmissions behind the estimate.
         time_sigma_ns: the clock sigma that would match, if the residuals are scatter.
-        steady: what is steady in the residuals, if they are not scatter.
+        steady: the residuals that are steady, if any.
+        is_calibrated: whether the clocks of those receivers have been corrected already.
+        is_uneven: whether the consistent fixes are as good as the sigma says, so that the error spares them.
         is_remainder: whether this is the scatter that is left without the receivers that have a steady error.
     """
 
     ratio: float
     transmissions: int
     time_sigma_ns: float = math.nan
-    steady: SteadyError | None = None
+    steady: Sequence[SteadyResidual] = ()
+    is_calibrated: bool = False
+    is_uneven: bool = False
     is_remainder: bool = False
 
 
@@ -76,8 +93,6 @@ class Scatter:
         self._offered = 0
         self._sample: list[Residuals] = []
         self._heard: Counter[str] = Counter()
-        self._steady: SteadyError | None = None
-        self._diagnosed, self._is_rest_scatter = 0, True
 
     def wants(self, job: Arrivals) -> bool:
         """Return whether this job is selected for the sample. If so, pass its residuals to `add()`.
@@ -99,17 +114,19 @@ class Scatter:
         faulty = self._faulty()
         scatter = self._scatter(each.of_used if each.left_out & faulty else each.of_all for each in self._sample)
         whole = _mismatch(residuals.of_all for residuals in self._sample) if faulty or scatter else None
-        if whole is None or whole.ratio < 1:
+        if whole is None or whole.ratio < 1 or not (steady := steady_residuals(self._sample)):
             return [scatter] if scatter else []
-        if len(self._sample) >= 2 * self._diagnosed:  # It takes many fits, so it waits until the sample has doubled.
-            self._diagnosed, self._steady = len(self._sample), steady_error(self._sample)
-            self._is_rest_scatter = bool(self._steady and scatter and faulty and not steady_error(self._sample, faulty))
-        if self._steady is None:
-            return [scatter] if scatter else []
-        steady = Contradiction(whole.ratio, whole.transmissions, steady=self._steady)
+        names = {each.receiver for each in steady}
         # Some fixes have blamed the wrong receiver, so their own misfit still includes the steady error.
-        rest = self._scatter(each.without(faulty) for each in self._sample) if self._is_rest_scatter else None
-        return [steady, replace(rest, is_remainder=True)] if rest else [steady]
+        rest = self._scatter(each.without(names) for each in self._sample) if scatter else None
+        if scatter and rest and len(names) == 1 and rest.ratio**2 > (1 - _STEADY_SHARE) * whole.ratio**2:
+            return [scatter]
+        is_calibrated = any(
+            arrival.time_error_ns for each in self._sample for arrival in each.arrivals if arrival.id in names
+        )
+        found = replace(whole, steady=steady, is_calibrated=is_calibrated)
+        # A small remainder may be the same error, spread over the other receivers.
+        return [found, replace(rest, is_remainder=True)] if rest and rest.ratio > MISLEADING else [found]
 
     def _faulty(self) -> set[str]:
         """Return the receivers that are usually to blame. With too small a sigma, good ones are left out too."""
@@ -137,9 +154,7 @@ class Scatter:
         ]
         clock_ns2, stamp_ns2 = np.median([np.square(each).mean(axis=0) for each in sigmas_ns], axis=0).tolist()
         fitting_ns2 = mismatch.ratio**2 * (clock_ns2 + stamp_ns2) - stamp_ns2
-        return (
-            Contradiction(mismatch.ratio, mismatch.transmissions, math.sqrt(fitting_ns2)) if fitting_ns2 > 0 else None
-        )
+        return replace(mismatch, time_sigma_ns=math.sqrt(fitting_ns2)) if fitting_ns2 > 0 else None
 
 
 def _mismatch(misfits: Iterable[Misfit]) -> Contradiction | None:
@@ -153,4 +168,6 @@ def _mismatch(misfits: Iterable[Misfit]) -> Contradiction | None:
     by_chance = math.exp(_STANDARD_ERRORS / math.sqrt(2 * degrees.sum()))
     if not ratio or 1 / max(_TOO_LARGE, by_chance**2) < ratio < max(_TOO_SMALL, by_chance):
         return None
-    return Contradiction(ratio, len(chosen))
+    passing = (squares / degrees)[are_consistent(squares, degrees)]
+    is_uneven = len(passing) >= _FEWEST_TRANSMISSIONS and bool(passing.mean() < _SOUND_MISFIT)
+    return Contradiction(ratio, len(chosen), is_uneven=is_uneven)

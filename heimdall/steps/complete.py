@@ -105,6 +105,12 @@ class Outcome:
         _add_warnings(fix, doubts)
         self._keep(fix)
 
+    def explain(self, warnings: Mapping[str, str]) -> None:
+        """Add warnings, given as {code: message}, to a single fix, without a flag."""
+        fix = self.members
+        _explain(fix, warnings)
+        self._keep(fix)
+
     def complete(self) -> "Outcome":
         """Add the transmission's date, source, excluded receivers, local position and warnings to the result.
 

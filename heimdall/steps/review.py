@@ -1,17 +1,17 @@
 """Review many timestamps together: their rounding, their residuals, and whether their fixes leave the network."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 from heimdall.errors import CaptureError, LocalizationError
-from heimdall.geo.sites import centroid
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, centroid
 from heimdall.geo.wgs84 import flat_distance_m
 from heimdall.omissions import InputReport
 from heimdall.stamps.advice import advice_on
 from heimdall.stamps.residuals import Residuals
 from heimdall.stamps.resolution import Rounding
-from heimdall.stamps.scatter import Contradiction, Scatter
+from heimdall.stamps.scatter import MISLEADING, Contradiction, Scatter
 from heimdall.steps.complete import Outcome
 from heimdall.support import option
 from heimdall.support.job_errors import FaultyRow
@@ -20,11 +20,10 @@ from heimdall.transmission import Transmission
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
 
-_MISLEADING: Final = 3.0
-"""Ratio of observed timing scatter to specified timing sigma above which every fix gets a warning.
+_CONVINCING_SPARES: Final = 2
+"""Number of receivers beyond three with which a consistent fix rules out a steady error.
 
-At this ratio, a 95 % error ellipse contains the true position only 28 % of the time. At lower ratios the fixes are not
-all flagged, so that the `inconsistent` flag can still single out the fixes with bad timestamps.
+With one, the error cancels in the residuals along whole lines of positions, so the fix gets at least a warning.
 """
 _JUDGED_FOR_AREA: Final = 200
 """Number of fixes at the start of the input that decide whether to suggest a search area."""
@@ -63,7 +62,7 @@ class Review:
         return list(map(self._allowing_for_rounding, batch)) if self._rounding.matters else batch
 
     def after(self, outcomes: list[Outcome]) -> list[Outcome]:
-        """Update the diagnosis from a batch of fixes. If the residuals far exceed the sigma, warn in each fix."""
+        """Update the diagnosis from a batch of fixes. If the residuals far exceed the sigma, warn in the fixes."""
         fixes = [
             (outcome, job)
             for outcome in outcomes
@@ -72,12 +71,11 @@ class Review:
         self._diagnose(fixes)
         self._suggest_area(fixes[: _JUDGED_FOR_AREA - self._judged])
         for contradiction in self._contradictions:
-            if contradiction.ratio > _MISLEADING:
+            if contradiction.ratio > MISLEADING:
                 code = "steady_error" if contradiction.steady else "sigma_too_small"
                 warnings = {code: advice_on(contradiction, by_option=self._by_option)}
                 for outcome, job in fixes:
-                    if not contradiction.steady or contradiction.steady.concerns(job):
-                        outcome.doubt(warnings)
+                    _warn_if_affected(outcome, job, contradiction, warnings)
         return outcomes
 
     def _diagnose(self, fixes: Sequence[tuple[Outcome, Arrivals]]) -> None:
@@ -90,7 +88,7 @@ class Review:
                 sampled = True
         if sampled:
             self._contradictions = self._scatter.contradictions()
-            advice = {each.steady is None: advice_on(each, by_option=self._by_option) for each in self._contradictions}
+            advice = {not each.steady: advice_on(each, by_option=self._by_option) for each in self._contradictions}
             self._report.warn("steady_error", advice.get(False))
             self._report.warn("sigma_mismatch", advice.get(True))
 
@@ -110,6 +108,24 @@ class Review:
             return replace(transmission, job=self._rounding.widened(transmission.job))
         except CaptureError as error:
             return as_faulty_row(transmission, error)
+
+
+def _warn_if_affected(outcome: Outcome, job: Arrivals, found: Contradiction, warnings: Mapping[str, str]) -> None:
+    """Add the warnings to a fix, unless it shows that it is not affected.
+
+    A wall, or a clock that fails later, spares some fixes, which then pass their own consistency test. An understated
+    sigma spares none, so a fix passes only by luck.
+    """
+    if found.steady and {steady.receiver for steady in found.steady}.isdisjoint(each.id for each in job.receivers):
+        return
+    spare = len(job.receivers) - UNAMBIGUOUS_RECEIVERS
+    has_passed = spare > 0 and "inconsistent" not in outcome.flags
+    if has_passed and spare >= _CONVINCING_SPARES and (found.steady or found.is_uneven):
+        return
+    if has_passed and found.is_uneven:
+        outcome.explain(warnings)
+    else:
+        outcome.doubt(warnings)
 
 
 def _is_astray(outcome: Outcome, job: Arrivals) -> bool:

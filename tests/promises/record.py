@@ -1,7 +1,8 @@
 """Record a release for the backward compatibility tests. Run it with `make record-release COMMIT=…`.
 
-The code of that commit runs the test corpus on real servers. Its answers, job digests, stored data and built-in model
-are saved in `released/COMMIT`. Its public API is added to `released/surface.txt`, the union of all releases.
+The code of that commit runs the test corpus on real servers. Its answers, accuracy, job digests, stored data and
+built-in model are saved in `released/COMMIT`. Its public API is added to `released/surface.txt`, the union of all
+releases.
 """
 
 import os
@@ -19,8 +20,8 @@ from worker.stack import rabbitmq, redis
 
 ROOT = Path(__file__).parents[2]
 RELEASED = Path(__file__).with_name("released")
-STABLE_BODIES_SINCE = Version("0.6.0")
-"""Earlier releases sent other jobs for some inputs, so theirs are not recorded."""
+RECORDED_SINCE = {"answers": Version("0.1.0"), "bodies": Version("0.6.0"), "situations": Version("0.7.0")}
+"""The first release that each module records. Earlier ones sent other jobs for some inputs, or lacked a command."""
 
 
 def lay_out_corpus(release, folder):
@@ -46,7 +47,7 @@ def record(commit):
             "HEIMDALL_REDIS_URL": store.url,
             "HEIMDALL_MLFLOW_TRACKING_URI": f"sqlite:///{work}/mlflow.db",
         }
-        for module in ("answers", "bodies") if _version(Path(source)) >= STABLE_BODIES_SINCE else ("answers",):
+        for module in (name for name, since in RECORDED_SINCE.items() if _version(Path(source)) >= since):
             command = [sys.executable, "-m", f"tests.promises.{module}", release / "corpus"]
             subprocess.run(command, cwd=work, env=env, check=True)
     return release

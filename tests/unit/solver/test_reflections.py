@@ -68,6 +68,19 @@ def test_one_early_clock_is_not_explained_by_reflections_at_healthy_receivers(re
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("receivers", [4, 5])
+def test_early_clock_outside_the_network_gets_no_healthy_receiver_blamed(plain, receivers):
+    """Among five, a fix that one exclusion has mended stays as it is. Among four, nobody can be named."""
+    rng = np.random.default_rng(4)
+    layouts = [Layout.random(rng, receivers, 8e3, distance=(1.3, 4)) for _ in range(30)]
+    jobs = [layout.arrivals(layout.ground_m() - 450 * (np.arange(receivers) == 1), 50.0, rng) for layout in layouts]
+    pairs = list(zip(map(plain.request, jobs), map(builtin().request, jobs), strict=True))
+    assert all(new.receivers_ignored == old.receivers_ignored for old, new in pairs)
+    assert all(new.position == old.position for old, new in pairs if old.receivers_ignored)
+    assert any(old.receivers_ignored if receivers == 5 else new.position != old.position for old, new in pairs)
+
+
+@pytest.mark.slow
 def test_consistent_fixes_inside_the_network_stay_exactly_as_they_are(plain):
     """Only doubtful fixes are refitted."""
     rng = np.random.default_rng(1)
@@ -104,7 +117,7 @@ def test_understated_sigma_is_not_explained_by_outliers(plain):
 
 @pytest.mark.slow
 def test_real_office_is_located_to_ten_metres():
-    """Nine in ten Wi-Fi fixes are within 10 m, and their ellipses contain the truth."""
+    """Nine in ten Wi-Fi fixes are within 8.5 m, and their ellipses contain the truth."""
     folder = real_data("arrivals/wifi-office")
     truths = {row["transmission"]: row for row in csv.DictReader((folder / "truth.csv").read_text().splitlines())}
     table = heimdall.read_arrivals(folder / "arrivals.csv", folder / "receivers.csv", time_sigma_ns=3.34)
@@ -115,5 +128,5 @@ def test_real_office_is_located_to_ten_metres():
         errors_m.append(np.hypot(*offset_m))
         covered.append(offset_m @ np.linalg.solve(fix.covariance_m2, offset_m) < 5.991)
     assert np.median(errors_m) <= 1.4
-    assert np.percentile(errors_m, 90) <= 10
+    assert np.percentile(errors_m, 90) <= 8.5
     assert np.mean(covered) >= 0.9

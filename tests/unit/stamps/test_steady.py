@@ -1,4 +1,6 @@
-"""Tests that steady errors are told from scatter, and that their cause is named."""
+"""Tests that steady residuals are told from scatter, are described, and flag only the fixes that they affect."""
+
+import re
 
 import numpy as np
 import pytest
@@ -9,19 +11,24 @@ from tests.support.networks import Layout, builtin
 pytestmark = pytest.mark.slow
 
 SITES_M = np.array([(-40, 310), (420, 260), (380, -330), (-290, -280), (-450, 40), (60, -460)], float)
+NUMBERS = np.arange(40)
 
 
 def review(count, listed_m=None, late_m=0.0, noise_m=1.0, height_m=0.0, places=40, multipath_m=0.0, reach_m=220):
-    """Locate 40 transmissions with a stated sigma of 1 m. Return the report's warnings, and the fixes."""
+    """Locate 40 transmissions with a stated sigma of 1 m. Return the report's warnings, and the fixes.
+
+    `late_m` may be a function of the transmitters' positions.
+    """
     rng, report = np.random.default_rng(0), heimdall.InputReport()
-    truths = [Layout.of(SITES_M[:count], place) for place in rng.uniform(-reach_m, reach_m, (places, 2))]
-    fixed_m = rng.normal(0, multipath_m, (places, count)) + late_m
+    places_m = rng.uniform(-reach_m, reach_m, (places, 2))
+    truths = [Layout.of(SITES_M[:count], place) for place in places_m]
+    fixed_m = rng.normal(0, multipath_m, (places, count)) + (late_m(places_m) if callable(late_m) else late_m)
     listed = Layout.of(SITES_M[:count] if listed_m is None else listed_m[:count], (0, 0))
     jobs = [
         listed.arrivals(
             truths[n % places].straight_m(height_m) + fixed_m[n % places] + rng.normal(0, noise_m, count), 3.34
         )
-        for n in range(40)
+        for n in NUMBERS
     ]
     fixes = list(builtin().locate_many(jobs, report=report))
     return report.warnings, fixes
@@ -32,27 +39,83 @@ def moved(index, by_m):
     return SITES_M + np.outer(np.arange(len(SITES_M)) == index, by_m)
 
 
+def wall(count):
+    """Return the delays of a wall that hides rx1 from the transmitters in the west."""
+    return lambda places_m: np.outer(places_m[:, 0] < 0, np.arange(count) == 1) * 30.0
+
+
+def codes(fix):
+    """Return the codes of a fix's warnings."""
+    return {warning.code for warning in fix.warnings}
+
+
 @pytest.mark.parametrize(
-    ("count", "fault", "cause"),
+    ("count", "fault", "seen"),
     [
-        (4, {"late_m": np.array([0, 0, 0, 30])}, "Probably the clock of rx3 is 100 ns late"),
-        (6, {"late_m": np.array([0, -90, 0, 0, 0, 0])}, "Probably the clock of rx1 is 300 ns early"),
-        (5, {"late_m": np.array([0, -30, 0, 0, 0]), "reach_m": 420}, "Probably the clock of rx1 is 100 ns early"),
-        (5, {"late_m": np.array([20, -15, 5, 30, -25])}, "Probably each receiver has a constant delay"),
-        (4, {"listed_m": moved(2, (4000, -1500))}, "Probably the position of rx2 is wrong"),
-        (6, {"listed_m": moved(0, (70, 50))}, "Probably the position of rx0 is wrong"),
-        (5, {"listed_m": SITES_M[[1, 0, 2, 3, 4]]}, "no names are swapped"),
-        (5, {"listed_m": SITES_M * 100}, "their unit"),
-        (6, {"height_m": 150}, "Probably the height is wrong"),
-        (6, {"listed_m": moved(4, (-60, 0)), "places": 1}, "Check the position and the clock of rx4 first"),
+        (4, {"late_m": np.array([0, 0, 0, 30])}, r".*rx3 \([\d.]+ ns late"),
+        (6, {"late_m": np.array([0, -90, 0, 0, 0, 0])}, r"rx1 \(300 ns early, with no trend\)\."),
+        (5, {"late_m": np.array([0, -30, 0, 0, 0]), "reach_m": 420}, r"rx1 \((9\d|100) ns early, with no trend"),
+        (
+            6,
+            {"late_m": np.outer(NUMBERS * 3, [0, 0, 1, 0, 0, 0])},
+            r"rx2 \(\d\d ns late to 3\d0 ns late, changing with time",
+        ),
+        (6, {"late_m": wall(6)}, r"rx1 \(.*100 ns late.*, changing with the fix's position\)\."),
+        (5, {"late_m": np.array([20, -15, 5, 30, -25])}, "rx"),
+        (4, {"listed_m": moved(2, (4000, -1500))}, ".*rx2"),
+        (6, {"listed_m": moved(0, (70, 50))}, "rx0"),
+        (5, {"listed_m": SITES_M[[1, 0, 2, 3, 4]]}, "rx"),
+        (5, {"listed_m": SITES_M * 100}, "rx"),
+        (6, {"height_m": 150}, "rx"),
+        (6, {"listed_m": moved(4, (-60, 0)), "places": 1}, "rx4"),
     ],
 )
-def test_steady_error_is_named_and_no_sigma_is_advised(count, fault, cause):
-    """A larger sigma would silence the flag on wrong fixes."""
+def test_steady_residuals_are_described_and_no_sigma_is_advised(count, fault, seen):
+    """A larger sigma would silence the flag on wrong fixes. All causes are listed, because residuals cannot tell."""
     warnings, fixes = review(count, **fault)
-    assert cause in warnings["steady_error"]
+    assert re.search(f"steady at {seen}", warnings["steady_error"]), warnings
+    assert re.search(r"blocked path.*clock.*position or a height", warnings["steady_error"])
     assert "sigma_mismatch" not in warnings
-    assert "steady_error" in {warning.code for warning in fixes[-1].warnings}
+    assert any("steady_error" in codes(fix) for fix in fixes)
+
+
+@pytest.mark.parametrize("count", [4, 6])
+def test_wall_flags_only_the_fixes_behind_it(count):
+    """The other fixes are right. With only one spare receiver they cannot prove that, so they keep the warning."""
+    is_behind = np.random.default_rng(0).uniform(-1, 1, (40, 2))[:, 0] < 0
+    _, fixes = review(count, late_m=wall(count))
+    is_flagged = np.array(["inconsistent" in fix.flags for fix in fixes])
+    assert is_flagged.tolist() == [fix.quality.consistency < 0.01 for fix in fixes]
+    assert is_flagged[is_behind].all()
+    assert is_flagged[~is_behind].sum() <= 1  # The consistency test has 1 % of false alarms.
+    assert ["steady_error" in codes(fix) for fix in fixes] == (is_flagged | (count == 4)).tolist()
+
+
+def test_fixes_that_pass_their_test_by_luck_are_flagged():
+    """Among four receivers, a moderate clock error leaves some wrong fixes with small residuals."""
+    _, fixes = review(4, late_m=np.array([0, 0, 0, 9]))
+    assert any(fix.quality.consistency > 0.01 for fix in fixes)
+    assert all("inconsistent" in fix.flags for fix in fixes)
+
+
+def test_scatter_beside_a_steady_error_is_reported_too():
+    """One late clock does not hide that the sigma is understated."""
+    warnings, _ = review(6, late_m=np.array([0, 150, 0, 0, 0, 0]), noise_m=5)
+    assert "steady at rx1" in warnings["steady_error"]
+    assert warnings["sigma_mismatch"].startswith("even without the steady error")
+
+
+@pytest.mark.parametrize(
+    ("error_ns", "check"), [(None, "with `heimdall calibrate`"), (5.0, "its reference's position")]
+)
+def test_corrected_clocks_are_not_sent_back_to_calibrate(error_ns, check):
+    """If a calibration has left steady residuals, repeating it with the same reference would not help."""
+    layout, report = Layout.of(SITES_M, (50, 20)), heimdall.InputReport()
+    job = layout.arrivals(layout.ground_m() + 30 * (np.arange(6) == 1), 3.34)
+    job = heimdall.Arrivals(receivers=[dict(arrival) | {"time_error_ns": error_ns} for arrival in job.receivers])
+    list(builtin().locate_many([job] * 10, report=report))
+    assert check in report.warnings["steady_error"]
+    assert ("heimdall calibrate" in report.warnings["steady_error"]) == (error_ns is None)
 
 
 @pytest.mark.parametrize("count", [4, 6])

@@ -219,6 +219,26 @@ def test_source_that_keeps_moving_is_not_pooled_until_it_rests(step_m):
     assert (set(counts[40:90]), counts[-1]) == ({1}, 8)
 
 
+@pytest.mark.parametrize("path", ["wanders", "circles"])
+def test_source_that_stays_nearby_is_not_pooled_again_after_each_move(path):
+    """Its steps are as small as the timing sigma, so that only some of them count as a move."""
+    rng, pool = np.random.default_rng(2), heimdall.Pool()
+    turns = 0.5 * np.arange(90)
+    paths_m = {"wanders": rng.normal(0, 12, (90, 2)).cumsum(0), "circles": 25 * np.c_[np.cos(turns), np.sin(turns)]}
+    places = stamps.DEVICE + paths_m[path] / (111e3, 68e3)
+    counts = [add_to(pool, "cow", job(noisy(heard(n, place), rng))).packets for n, place in enumerate(places)]
+    assert set(counts[30:]) == {1}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("true_ns", [50, 100])
+def test_source_at_rest_stays_pooled_even_if_its_sigma_is_understated(true_ns):
+    """Scatter has no direction, however large it is."""
+    rng, pool = np.random.default_rng(2), heimdall.Pool()
+    counts = [add_to(pool, "meter", job(noisy(heard(n), rng, true_ns))).packets for n in range(500)]
+    assert np.mean(np.greater(counts, 1)) > 0.9
+
+
 @pytest.mark.parametrize("stay", [12, 20])
 def test_source_that_rests_between_jumps_is_pooled_at_each_place(stay):
     """A container that is carried elsewhere now and then does not keep moving."""

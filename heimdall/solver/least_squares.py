@@ -44,6 +44,8 @@ _MIN_RADIUS_KM: Final = 1e-3
 # The tests.
 INCONSISTENT: Final = 0.01
 """The p-value below which a fix is flagged as inconsistent. With correct sigmas, this is the false-alarm rate."""
+_SAME_SITE: Final = 0.05
+"""Distance, in network radii, within which receivers see a transmitter alike, and so cannot check its position."""
 NOT_TESTED: Final = -1.0
 """The value that replaces the consistency p-value if a fix has too few receivers (three or fewer) to be tested.
 
@@ -211,6 +213,13 @@ class Fit:
         """Return whether a fix is farther from the network's centre than every receiver."""
         away = surface(self._normal_of(fix)) - self._centre
         return away.dot(away) > self._radius.squared()
+
+    def sites(self, mask: Symbol) -> Symbol:
+        """Return the number of distinct sites among the masked receivers. Those that share a site share its count."""
+        squares = self._offsets.norm2()
+        apart = squares + squares.transposed() - self._offsets.transposed() @ self._offsets * 2.0
+        sharing = mask @ (apart < (self._radius * _SAME_SITE).squared()).double()
+        return (mask / sharing.at_least(1.0)).sum()
 
     def _normal_of(self, fix: Summary) -> Symbol:
         east, north = (fix.position * RADIAN).split(1, 1)

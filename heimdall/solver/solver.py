@@ -10,7 +10,7 @@ docs/methods.md, "Solver", has the equations. In short:
        covariance is multiplied by χ²/(n - 3).
 
 If a fix from five or more receivers is inconsistent, each likely outlier is excluded in turn, and the new fix is used
-if it is consistent. Unless one exclusion was enough, doubtful fixes are then refitted with a loss that expects
+if it is consistent. Unless one early timestamp explains them, doubtful fixes are then refitted with a loss that expects
 reflections: see `reflections.py`.
 
 Lengths and times are both in kilometres (1 km is 3,335.64 ns at the speed of light). Inputs and outputs are float32,
@@ -108,8 +108,9 @@ def build(receivers: int, noise: Noise, *, reflections: bool = False) -> onnx.Mo
     summary, residual, left_out = _leave_out(inputs, of_all, residual, widen @ identity, noise)
     if reflections:
         has_failed = is_inconsistent(of_all.consistency) & (of_all.consistency < _DOUBTFUL)
-        # One wrong timestamp explains such a fix. The refit expects late ones, so it would misjudge an early clock.
-        is_mended = is_set(left_out.sum()) & fewer(left_out.sum(), 2)
+        # The refit expects late timestamps, so it would misjudge one early clock on which the other sites agree.
+        is_one_early = fewer(left_out.sum(), 2) & ((residual * left_out).sum() < 0.0)
+        is_mended = is_one_early & ~fewer(fit.sites(heard_mask(inputs) - left_out), UNKNOWNS + 1)
         is_doubtful = (has_failed | is_set(left_out.sum()) | fit.is_outside(summary)) & ~is_mended
         summary, residual, left_out = refit_doubtful(inputs, is_doubtful, (summary.packed, residual, left_out), noise)
     for field in Summary.fields:

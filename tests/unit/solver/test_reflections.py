@@ -80,6 +80,21 @@ def test_early_clock_outside_the_network_gets_no_healthy_receiver_blamed(plain, 
     assert any(old.receivers_ignored if receivers == 5 else new.position != old.position for old, new in pairs)
 
 
+def test_two_receivers_at_one_site_do_not_confirm_an_exclusion():
+    """Leaving out a healthy receiver leaves three sites, which always fit: here with a fix that is 170 km off."""
+    places = [
+        (47.036171, 8.324139, 461),
+        (47.036079, 8.324028, 480),
+        (48.365822, 11.478391, 493),
+        (48.711021, 9.265381, 355),
+        (47.40017, 8.63068, 431),
+    ]
+    layout, aircraft = Layout(np.array(places), (47.451, 10.1617)), {"height_m": 11_280, "height_sigma_m": 200}
+    lengths_m = layout.straight_m(11_280) + np.array([15, -18, 0, 0, 135])
+    fix = builtin().request(layout.arrivals(lengths_m, 50.0, transmitter=aircraft))
+    assert (layout.error_m(fix) < 100, [receiver.id for receiver in fix.receivers_ignored]) == (True, ["rx4"])
+
+
 @pytest.mark.slow
 def test_consistent_fixes_inside_the_network_stay_exactly_as_they_are(plain):
     """Only doubtful fixes are refitted."""

@@ -28,6 +28,7 @@ _WIDE_NETWORK_BASELINES: Final = 3.0
 
 A network that wide has been built for long or short waves.
 """
+_WRONG_SIGNS: Final = (-1, 1), (1, -1), (-1, -1)
 _MAST_SHARE, _HIGHEST_MAST_M = 0.1, 1500.0
 """How far above the receivers a reference without a height may be: a share of the network's size, up to a summit."""
 
@@ -43,7 +44,7 @@ def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: floa
     """Return a doubt if a reference transmitter is far beyond every receiver's range.
 
     Frequencies below 30 MHz reach beyond the horizon, so there only swapped coordinates are doubted. An unknown
-    frequency may be that low, so the distance alone is not conclusive then.
+    frequency may be that low, so the distance is conclusive only if another sign would put the reference nearby.
     """
     if not receivers:
         return None
@@ -54,21 +55,25 @@ def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: floa
         return None
     nearest_m, baseline_m = float(distances_m.min()), max(separations_m(tuple(receivers)), default=0.0)
     is_far = nearest_m > _WIDE_NETWORK_BASELINES * baseline_m
-    swapped_m = path_length_m((place.longitude, place.latitude, 0), (latitudes, longitudes, 0)).min()
-    fits_swapped = abs(place.longitude) <= 90 and swapped_m < max(baseline_m, _DOUBTFUL_BEYOND_M)  # noqa: PLR2004 - the pole
+
+    def is_near(latitude: float, longitude: float) -> bool:
+        away_m = path_length_m((latitude, longitude, 0), (latitudes, longitudes, 0)).min()
+        return bool(away_m < max(baseline_m, _DOUBTFUL_BEYOND_M))
+
     where = (
         f"the reference at {place.latitude:g},{place.longitude:g} is {nearest_m / 1000:,.0f} km from the nearest "
         "receiver, far beyond the horizon"
     )
-    if is_far and fits_swapped:
+    if is_far and abs(place.longitude) <= 90 and is_near(place.longitude, place.latitude):  # noqa: PLR2004 - the pole
         advice = f"latitude comes first, so you probably mean {place.longitude:g},{place.latitude:g}"
         return Doubt(f"{where}: {advice}", is_conclusive=True)
     if frequency_hz < _SKY_WAVE_BELOW_HZ if frequency_hz else not is_far:
         return None
+    has_wrong_sign = any(is_near(north * place.latitude, east * place.longitude) for north, east in _WRONG_SIGNS)
     on_short_wave = "" if frequency_hz else "; on long or short wave, give --freq"
     return Doubt(
         f"{where}: check the signs, and that latitude comes first. For an aircraft, give its height{on_short_wave}",
-        is_conclusive=bool(frequency_hz) and beyond_m > _MOST_BEYOND_M,
+        is_conclusive=beyond_m > _MOST_BEYOND_M and (bool(frequency_hz) or has_wrong_sign),
     )
 
 

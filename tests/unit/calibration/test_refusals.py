@@ -50,17 +50,17 @@ def write_references(count, path_m=STILL, wander_ppb=1.0, drift_ppm=2.0, sources
         ({"count": 5, "path_m": 900 * np.c_[np.cos(SECONDS / 4) - 1, np.sin(SECONDS / 4)]}, AT, "seems to move"),
         ({"count": 6, "path_m": np.outer(SECONDS, (25, -15)), "drift_ppm": 0, "wander_ppb": 0}, AT, "seems to move"),
         ({"count": 4}, "--at=8.61234,50.10317", "you probably mean 50.1032,8.61234"),
-        ({"count": 4}, "--at=50.10317,-8.61234 --freq=98M", "far beyond the horizon"),
+        ({"count": 4}, "--at=50.10317,-8.61234", "far beyond the horizon"),
     ],
 )
 def test_table_that_is_probably_wrong_is_written_only_by_force(references, at, cause):
     """The error names the cause, and yesterday's table stays."""
     write_references(**references)
     Path("clocks.csv").write_text("yesterday")
-    ran = run(*COMMAND, *at.split(), "--out=clocks.csv")
+    ran = run(*COMMAND, at, "--out=clocks.csv")
     assert (ran.exit_code, Path("clocks.csv").read_text()) == (2, "yesterday")
     assert cause in " ".join(ran.stderr.split())
-    ran = run(*COMMAND, *at.split(), "--out=clocks.csv", "--force")
+    ran = run(*COMMAND, at, "--out=clocks.csv", "--force")
     assert (ran.exit_code, "probably wrong" in ran.stderr) == (0, True)
     assert "clock_offset_ns" in Path("clocks.csv").read_text()
 

@@ -29,6 +29,7 @@ _DIVISORS: Final = np.sort([2.0**a * 3**b * 5**c for a in range(28) for b in ran
 """The numbers of parts into which a format may divide a degree or a second: decimal, sexagesimal, binary or mixed."""
 _COARSEST_DEG, _COARSEST_S = 0.1, 1e-3
 """The largest steps that are reported. A value that is rounder still is so by design."""
+_MICROSECOND: Final = 1e-6
 _BY_CHANCE: Final = 2e-3
 """Largest probability that precise values fit one of the steps that are tried."""
 _HALF: Final = 0.501
@@ -42,14 +43,8 @@ _PASSING_SIGMAS: Final = 2.6
 _UNNOTICED: Final = 0.25
 """Largest probability that rounding passes the consistency test, for a pass to count as its refutation."""
 _WORDS: Final = {
-    "position_rounded": (
-        "the coordinates of {names} look rounded. If they are, that causes range errors of about "
-        "{sigma_m} m, which the ellipse does not include: give them with more digits"
-    ),
-    "start_rounded": (
-        "the start times of {names} look rounded. If they are, that causes range errors of about "
-        "{sigma_m} m, which the ellipse does not include: give them to the nanosecond"
-    ),
+    "position_rounded": ("coordinates", "with more digits"),
+    "start_rounded": ("start times", "to the nanosecond"),
 }
 
 
@@ -80,7 +75,11 @@ class Rounded:
             passes = min(_PASSING_SIGMAS * sigma_m / rounding_m, 1.0) ** (len(heard) - UNAMBIGUOUS_RECEIVERS)
             if rounding_m <= HARMFUL_SIGMAS * sigma_m or passes < _UNNOTICED:
                 return None
-        return _WORDS[self.code].format(names=abridged(names), sigma_m=in_metres(rounding_m))
+        values, precisely = _WORDS[self.code]
+        return (
+            f"the {values} of {abridged(names)} look rounded. If they are, that causes range errors of about "
+            f"{in_metres(rounding_m)} m, which the ellipse does not include: give them {precisely}"
+        )
 
 
 def in_metres(length_m: float) -> str:
@@ -105,11 +104,12 @@ def start_steps_ns(starts_ns: Mapping[str, Collection[int]], rates_hz: Collectio
     fractions_s = {name: frozenset(ns % NANOSECONDS / NANOSECONDS for ns in own) for name, own in starts_ns.items()}
     every_s = frozenset().union(*fractions_s.values())
     last_digit_s = _last_digit(every_s)
-    # Starts on ticks of the sample clock are exact, unless every value with so few digits is a tick.
-    if any(last_digit_s < 1 / rate and _fit(every_s, rate, 1 / NANOSECONDS) for rate in rates_hz):
-        return {}
-    shared_s = _step(every_s, last_digit_s, _COARSEST_S)
-    return {name: NANOSECONDS * _step(own_s, shared_s, _COARSEST_S) for name, own_s in fractions_s.items()}
+    # Starts on ticks of the sample clock are exact. But if all whole microseconds are ticks, they prove nothing.
+    ticks_s = [1 / rate for rate in rates_hz if _fit(every_s, rate, 1 / NANOSECONDS)]
+    tick_s = max((each_s for each_s in ticks_s if last_digit_s < max(each_s, _MICROSECOND)), default=0.0)
+    shared_s = tick_s or _step(every_s, last_digit_s, _COARSEST_S)
+    steps_s = {name: _step(own_s, shared_s, _COARSEST_S) for name, own_s in fractions_s.items()}
+    return {name: NANOSECONDS * step_s for name, step_s in steps_s.items() if step_s > tick_s}
 
 
 def rounded_starts(starts_ns: Mapping[Receiver, int], steps_ns: Mapping[str, float]) -> tuple[Rounded, ...]:
@@ -150,7 +150,8 @@ def position_steps_m(places: frozenset[Point]) -> dict[Point, float]:
     columns_deg = [_step(each, _last_digit(each) if is_network else last_digit_deg, _COARSEST_DEG) for each in columns]
     steps_m = {}
     for place, degrees in geographic.items():
-        own_deg = _step(frozenset(degrees), shared_deg, _COARSEST_DEG)
+        # Positions come from many sources. Both coordinates end in a zero only once in a hundred, so digits count.
+        own_deg = _step(frozenset(degrees), max(shared_deg, _last_digit(frozenset(degrees))), _COARSEST_DEG)
         lengths_m = zip(columns_deg, degree_lengths_m(place.latitude), strict=True)
         steps_m[place] = math.hypot(*(max(deg, own_deg) * m for deg, m in lengths_m)) / math.sqrt(2)
     return steps_m
@@ -172,8 +173,8 @@ def _step(values: frozenset[float], precision: float, coarsest: float) -> float:
     found = divisors[_fit(values, divisors, digit) & (chances <= _BY_CHANCE)]
     if len(found):
         return float(1 / found[0])
-    # Zeros at the end have shortened the values, which is one try for each number of decimals.
-    return digit if (precision / digit) ** len(values) * _MOST_DECIMALS <= _BY_CHANCE else min(precision, coarsest)
+    # The values may have fewer digits only because they happen to end in zeros.
+    return digit if (precision / digit) ** len(values) <= _BY_CHANCE else min(precision, coarsest)
 
 
 def _fit(values: Collection[float], divisors: ArrayLike, digit: float) -> NDArray[np.bool_]:

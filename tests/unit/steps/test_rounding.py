@@ -49,11 +49,18 @@ def test_one_rounded_position_among_precise_ones_is_found_alone(written, step_de
     assert steps_deg([tuple(map(written, SITES[0])), *SITES[1:]]) == pytest.approx([step_deg, 1e-7, 1e-7])
 
 
+def test_position_with_one_decimal_fewer_than_the_others_has_its_own_step():
+    """Its error is ten times theirs."""
+    sites = [(45.103, 7.612), (45.0137, 7.5481), (45.0229, 7.7166)]
+    assert steps_deg(sites) == pytest.approx([1e-3, 1e-4, 1e-4])
+
+
 @pytest.mark.parametrize("decimals", [5, 7])
 def test_precise_positions_rarely_fit_a_step_by_chance(decimals):
-    """Of 200 networks, at most 1 % get a step of ten metres or more."""
+    """Of 800 positions, about 1 % end in two zeros. Hardly any other gets a step of ten metres or more."""
     networks = np.random.default_rng(0).uniform((47, 9), (48, 10), (200, 4, 2)).round(decimals).tolist()
-    assert sum(max(steps_deg(sites)) > 9e-5 for sites in networks) <= 2
+    pairs = [pair for sites in networks for pair in zip(sites, steps_deg(sites), strict=True)]
+    assert sum(step > 9e-5 and site != np.round(site, 4).tolist() for site, step in pairs) <= 8
 
 
 def steps_ns(starts_ns, rate_hz=2.4e6):
@@ -73,12 +80,26 @@ STARTS_NS = np.random.default_rng(0).uniform(0.25e9, 0.2502e9, (3, 4))
         (STARTS_NS[:, :1].round(-3), 1e6, [1000] * 3),
         ((NOON_S + STARTS_NS / 1e9 - NOON_S) * 1e9, 2.4e6, [1e9 / 2**22] * 3),
         ([STARTS_NS[0].round(-3), *STARTS_NS[1:]], 2.4e6, [1000, 1, 1]),
-        ([STARTS_NS[0, :1].round(-3), *STARTS_NS[1:, :1]], 2.4e6, [1] * 3),
+        ([STARTS_NS[0, :1].round(-3), *STARTS_NS[1:, :1]], 2.4e6, [1000, 1, 1]),
+        ([[250_031_000, 250_047_917], *STARTS_NS[1:]], 2.4e6, [1] * 3),
+        ([[250_031_700], [250_012_300], [250_047_900]], 10e6, [1] * 3),
+        ([STARTS_NS[0].round(-3), *STARTS_NS[1:].round(-2)], 10e6, [1000, 1, 1]),
         (np.array([[12], [35], [100]]) / 2.4e6 * 1e9, 2.4e6, [1] * 3),
         (np.array([[12], [35], [100]]) / 250e3 * 1e9, 250e3, [1] * 3),
     ],
-    ids=["microseconds", "microseconds at 1 MS/s", "doubles", "one recorder", "one start", "ticks", "round ticks"],
+    ids=[
+        "microseconds",
+        "microseconds at 1 MS/s",
+        "doubles",
+        "one recorder",
+        "its only start",
+        "one of its starts",
+        "ticks of 100 ns",
+        "one recorder among ticks",
+        "ticks",
+        "round ticks",
+    ],
 )
-def test_step_of_start_times_needs_more_than_one_round_value(starts_ns, rate_hz, expected_ns):
+def test_step_of_start_times_is_found_unless_chance_or_ticks_explain_it(starts_ns, rate_hz, expected_ns):
     """A recorder's other files, the other recorders and the ticks of the sample clock all count as evidence."""
     assert steps_ns(starts_ns, rate_hz) == pytest.approx(expected_ns)

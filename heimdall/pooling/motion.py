@@ -4,7 +4,6 @@ Only times of arrival are compared, so no fix is needed, and the multipath that 
 """
 
 import math
-from collections.abc import Mapping
 from typing import Final
 
 import numpy as np
@@ -25,17 +24,18 @@ _NEW_IF_MOVED: Final = 0.7
 """Probability that a reception is at a new receiver, if the transmitter has been carried far away."""
 _FEWEST_SHARED: Final = 3
 """Number of known receivers from which their timestamps alone decide."""
-_ALLOWANCE: Final = 0.3
-"""Evidence of motion that each packet takes away. It is about half of what a harmful lag adds."""
-_MAY_BE_MOVING, _KEEPS_MOVING = 4.0, 7.0
-"""Evidence above which a packet is located alone, and above which the user is told that the source keeps moving.
-
-By chance, about 2 % of a resting source's packets exceed the first.
-"""
-_MOST_EVIDENCE: Final = 15.0
+_ANCHOR_EVERY, _ANCHORS = 4, 4
+"""Packets between the pools that are kept, and their number. The oldest shares no packet with the present pool."""
+_FULL_SQUARE: Final = 8.0
+"""Mean square of departures, in sigmas, that counts in full. Correlated noise at rest gives about 1."""
+_ALLOWANCE: Final = 0.15
+"""Correlation that is no evidence of motion. Timestamps that drift by a tenth of a sigma per packet give as much."""
+_MAY_BE_MOVING, _KEEPS_MOVING = 1.0, 5.0
+"""Evidence above which a packet is located alone, which costs little, and above which the user is told."""
+_MOST_EVIDENCE: Final = 9.0
 """Limit on the evidence. From there, pooling resumes about 40 packets after a source has come to rest."""
-_LARGEST_SIGMAS: Final = 3.0
-"""Limit on a timestamp's departure from the pool, so that an outlier does not decide the direction."""
+_LARGEST_SIGMAS: Final = 4.0
+"""Limit on a timestamp's departure, so that an outlier does not decide the direction."""
 
 
 class OutlierShare:
@@ -94,20 +94,20 @@ def _of_new_receivers(before: PooledTimes, new: int, known: int) -> float:
 class Wandering:
     """Notices a source that keeps moving, also one that is too slow for any single packet to show it.
 
-    A pool lags behind such a source, so successive packets depart from it in the same direction. At rest, their
-    directions are unrelated, whatever the true sigma is. The evidence is the cumulative sum (Page's CUSUM) of that
-    correlation, in standard errors.
+    Successive packets of such a source depart from an earlier pool, the anchor, far and in the same direction. Noise
+    does at most one of the two. The evidence is the cumulative sum (Page's CUSUM) of the departures' correlation.
 
     Args:
         window: the number of packets that are pooled.
     """
 
-    __slots__ = ("_departures", "_evidence", "_since_move", "_window")
+    __slots__ = ("_anchors", "_departures", "_evidence", "_has_ever_moved", "_noise", "_since_move", "_window")
 
     def __init__(self, window: int) -> None:
         self._window = window
+        self._anchors: list[PooledTimes] = []
         self._departures: dict[str, float] = {}
-        self._since_move, self._evidence = math.inf, 0.0
+        self._since_move, self._has_ever_moved, self._evidence, self._noise = 0, False, 0.0, 1.0
 
     @property
     def may_be_moving(self) -> bool:
@@ -121,32 +121,45 @@ class Wandering:
 
     def note(self, before: PooledTimes, packet: Packet, *, has_moved: bool) -> None:
         """Take a packet and the pool before it. Two moves within one window are full evidence."""
-        earlier, self._departures = self._departures, _departures(before, packet)
-        evidence = self._evidence + _correlation(earlier, self._departures) - _ALLOWANCE
         self._since_move += 1
-        if has_moved:
-            if self._since_move <= self._window:
-                evidence = _MOST_EVIDENCE
-            self._since_move, self._departures = 0, {}
-        self._evidence = min(max(evidence, 0.0), _MOST_EVIDENCE)
+        if self._since_move <= _ANCHOR_EVERY or not self._anchors:
+            self._anchors = [before]
+        elif self._since_move % _ANCHOR_EVERY == 0:
+            self._anchors = [*self._anchors, before][-_ANCHORS:]
+        if not has_moved:
+            evidence = self._evidence + self._evidence_of(_departures(self._anchors[0], packet))
+            self._evidence = min(max(evidence, 0.0), _MOST_EVIDENCE)
+            return
+        if self._has_ever_moved and self._since_move <= self._window:
+            self._evidence = _MOST_EVIDENCE
+        self._since_move, self._has_ever_moved, self._departures = 0, True, {}
+
+    def forget_anchors(self) -> None:
+        """Drop the earlier pools, because a receiver has moved."""
+        self._anchors = []
+
+    def _evidence_of(self, departures: dict[str, float]) -> float:
+        """Return by how many standard errors departures correlate with the previous ones beyond the allowance."""
+        earlier = {name: self._departures[name] for name in self._anchors[0].ids if name in self._departures}
+        self._departures = earlier | departures
+        pairs = np.array([(earlier[name], later) for name, later in departures.items() if name in earlier])
+        if (freedom := len(pairs) - 1) < 1:
+            return -_ALLOWANCE
+        scale = math.sqrt(max(self._noise, 1.0))
+        pairs = (pairs / scale).clip(-_LARGEST_SIGMAS, _LARGEST_SIGMAS)
+        first, second = (pairs - pairs.mean(axis=0)).T
+        # Slow motion cancels in the difference, which therefore shows whether the variance is understated.
+        self._noise += (np.square(scale * (second - first)).sum() / (2 * freedom) - self._noise) / self._window
+        size = max(math.sqrt((first @ first) * (second @ second)), _FULL_SQUARE * freedom)
+        return (float(first @ second) / size - _ALLOWANCE) * math.sqrt(freedom)
 
 
-def _departures(before: PooledTimes, packet: Packet) -> dict[str, float]:
-    """Return by how many sigmas each timestamp departs from the pool, apart from the time of sending."""
-    own = [index for index, name in enumerate(packet.ids) if name in before.ids]
-    if len(own) < _FEWEST_SHARED:
+def _departures(anchor: PooledTimes, packet: Packet) -> dict[str, float]:
+    """Return by how many sigmas each timestamp departs from the anchor, apart from the time of sending."""
+    column = {name: index for index, name in enumerate(anchor.ids) if anchor.counts[index] > 1}
+    own = [index for index, name in enumerate(packet.ids) if name in column]
+    if len(own) <= 1:
         return {}
     names = [packet.ids[index] for index in own]
-    changes_ns = packet.times_ns[own] - before.times_ns[list(map(before.ids.index, names))]
-    sigmas = (changes_ns - np.median(changes_ns)) / packet.sigmas_ns[own]
-    return dict(zip(names, sigmas.clip(-_LARGEST_SIGMAS, _LARGEST_SIGMAS).tolist(), strict=True))
-
-
-def _correlation(earlier: Mapping[str, float], later: Mapping[str, float]) -> float:
-    """Return the correlation of two packets' departures, in standard errors. Departures below a sigma count less."""
-    pairs = np.array([(earlier[name], later[name]) for name in later if name in earlier])
-    if len(pairs) < _FEWEST_SHARED:
-        return 0.0
-    first, second = (pairs - pairs.mean(axis=0)).T
-    freedom = len(pairs) - 1
-    return float(first @ second) / max(math.sqrt((first @ first) * (second @ second)), freedom) * math.sqrt(freedom)
+    changes_ns = packet.times_ns[own] - anchor.times_ns[[column[name] for name in names]]
+    return dict(zip(names, ((changes_ns - np.median(changes_ns)) / packet.sigmas_ns[own]).tolist(), strict=True))

@@ -191,6 +191,7 @@ class _Source:
                 ids = tuple(packet.ids[index] for index in kept)
                 packets.append(Packet(ids, packet.times_ns[kept], packet.sigmas_ns[kept]))
         self._packets, self._suspicions = packets, [_Suspicion(pooled_times(packets))] if packets else []
+        self._wandering.forget_anchors()
 
     def _as_job(self, latest: Arrivals, times: PooledTimes, origin_ns: int) -> Pooled:
         places, times_ns = [self._places[name] for name in times.ids], times.times_ns.tolist()

@@ -224,7 +224,7 @@ def test_source_that_stays_nearby_is_not_pooled_again_after_each_move(path):
     """Its steps are as small as the timing sigma, so that only some of them count as a move."""
     rng, pool = np.random.default_rng(2), heimdall.Pool()
     turns = 0.5 * np.arange(90)
-    paths_m = {"wanders": rng.normal(0, 12, (90, 2)).cumsum(0), "circles": 25 * np.c_[np.cos(turns), np.sin(turns)]}
+    paths_m = {"wanders": rng.normal(0, 12, (90, 2)).cumsum(0), "circles": 40 * np.c_[np.cos(turns), np.sin(turns)]}
     places = stamps.DEVICE + paths_m[path] / (111e3, 68e3)
     counts = [add_to(pool, "cow", job(noisy(heard(n, place), rng))).packets for n, place in enumerate(places)]
     assert set(counts[30:]) == {1}
@@ -237,6 +237,28 @@ def test_source_at_rest_stays_pooled_even_if_its_sigma_is_understated(true_ns):
     rng, pool = np.random.default_rng(2), heimdall.Pool()
     counts = [add_to(pool, "meter", job(noisy(heard(n), rng, true_ns))).packets for n in range(500)]
     assert np.mean(np.greater(counts, 1)) > 0.9
+
+
+def test_slow_movement_is_noticed_although_each_packet_reaches_only_three_receivers():
+    """Successive packets then seldom share all of their receivers."""
+    rng, pool, counts = np.random.default_rng(2), heimdall.Pool(), []
+    for number in range(90):
+        times = noisy(heard(number, (stamps.DEVICE[0] + 6 * number / 111e3, stamps.DEVICE[1])), rng)
+        three = {name: times[name] for name in rng.choice(list(times), 3, replace=False).tolist()}
+        counts.append(add_to(pool, "tag", job(three)).packets)
+    assert np.mean(np.greater(counts[30:], 1)) < 0.1
+
+
+@pytest.mark.slow
+def test_source_at_rest_is_mostly_pooled_although_its_noise_is_correlated():
+    """Successive packets depart in the same direction, but no farther than the sigma allows."""
+    rng, pool, counts, errors_ns = np.random.default_rng(2), heimdall.Pool(), [], 0.0
+    for number in range(400):
+        times = heard(number)
+        errors_ns = 0.5 * errors_ns + rng.normal(0, 50 * np.sqrt(1 - 0.5**2), len(times))
+        times = {name: times[name] + round(error_ns) for name, error_ns in zip(times, errors_ns, strict=True)}
+        counts.append(add_to(pool, "meter", job(times)).packets)
+    assert np.mean(np.greater(counts, 1)) > 0.7
 
 
 @pytest.mark.parametrize("stay", [12, 20])

@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.calibration.references import Reference
-from heimdall.geo.joint_fit import OWN_UNKNOWNS, Correction, Floats, Ranges, fit_jointly
+from heimdall.geo.joint_fit import OWN_UNKNOWNS, Floats, Ranges, fit_jointly
 from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.sites import east_north_up_m
@@ -71,15 +71,14 @@ def _excursion_m(still: Ranges, delays: Floats, limits_m: tuple[float, float], s
         limits_m: the range of residuals that motion may explain.
         spare: the number of receivers that check the explanation.
     """
-    clocks = Correction.of_delays(delays)
-    pinned = fit_jointly(still, clocks, still.expected_m)
+    pinned = fit_jointly(still, delays)
     residual_m = float(np.sqrt(np.median(pinned.squares / (still.precision.sum(axis=1) - 1))))
     if not limits_m[0] < residual_m < limits_m[1]:
         return None
     factor = max(_BY_CHANCE ** (-1 / spare), _LEAST_FACTOR)
     sigmas_m = np.array([_REACH * residual_m, _REACH * residual_m, _PINNED_M])
     free = replace(still, precision=still.precision * (factor / residual_m) ** 2, prior_sigmas_m=sigmas_m)
-    moving = fit_jointly(free, clocks, still.expected_m, pinned.parameters)
+    moving = fit_jointly(free, delays, pinned.parameters)
     if np.median(moving.squares / free.degrees) > 1:
         return None
     return float(np.linalg.norm(np.ptp(moving.positions_m, axis=0)))

@@ -1,8 +1,8 @@
-"""Fit the positions of many transmissions, together with a correction of the network that they all share.
+"""Fit the positions of many transmissions, together with delays of the receivers that they all share.
 
 Transmission k, sent from x_k at an unknown time t_k, reaches receiver r at
 
-    range_kr = t_k + |x_k - (site_r + shifts_r·θ)| + delays_kr·θ
+    range_kr = t_k + |x_k - site_r| + delays_kr·θ
 
 Times are lengths, in metres. Gauss-Newton steps eliminate each transmission's own unknowns from the equations for the
 shared parameters θ (the Schur complement), so the work grows only linearly with the number of transmissions.
@@ -55,44 +55,30 @@ class Ranges:
         return np.asarray(np.count_nonzero(self.precision, axis=1) - OWN_UNKNOWNS, np.float64)
 
 
-class Correction(NamedTuple):
-    """How P shared parameters change the network.
-
-    Attributes:
-        delays: their effect on the ranges, (N, P) or (K, N, P).
-        shifts: their effect on the sites, (N, 3, P).
-    """
-
-    delays: Floats
-    shifts: Floats
-
-    @classmethod
-    def of_delays(cls, delays: Floats) -> "Correction":
-        """Return a correction that moves no receiver."""
-        return cls(delays, np.zeros((delays.shape[-2], 3, delays.shape[-1])))
-
-
 class JointFit(NamedTuple):
     """The result of a fit.
 
     Attributes:
         squares: each transmission's χ².
-        spent: the degrees of freedom that the shared parameters have used.
     """
 
     parameters: Floats
     positions_m: Floats
     squares: Floats
-    spent: float
 
 
-def fit_jointly(ranges: Ranges, correction: Correction, starts_m: Floats, parameters: Floats | None = None) -> JointFit:
-    """Fit from the given positions and parameters, which default to zeros. Return the best state that was reached."""
-    positions_m = starts_m
-    parameters = np.zeros(correction.delays.shape[-1]) if parameters is None else parameters
+def fit_jointly(ranges: Ranges, delays: Floats, parameters: Floats | None = None) -> JointFit:
+    """Fit from the expected positions, and return the best state that was reached.
+
+    Args:
+        delays: the effect of P shared parameters on the ranges, (K, N, P).
+        parameters: their starting values. The default is zeros.
+    """
+    positions_m = ranges.expected_m
+    parameters = np.zeros(delays.shape[-1]) if parameters is None else parameters
     reached: list[tuple[float, JointFit]] = []
     for _ in range(_MOST_STEPS):
-        fit, positions_m, parameters = _step(ranges, correction, positions_m, parameters)
+        fit, positions_m, parameters = _step(ranges, delays, positions_m, parameters)
         misfit = float(np.median(fit.squares / ranges.degrees))
         reached.append((misfit, fit))
         if len(reached) > 1 and abs(reached[-2][0] - misfit) <= _SETTLED * misfit:
@@ -100,18 +86,15 @@ def fit_jointly(ranges: Ranges, correction: Correction, starts_m: Floats, parame
     return min(reached, key=lambda state: state[0])[1]
 
 
-def _step(
-    ranges: Ranges, correction: Correction, positions_m: Floats, parameters: Floats
-) -> tuple[JointFit, Floats, Floats]:
+def _step(ranges: Ranges, delays: Floats, positions_m: Floats, parameters: Floats) -> tuple[JointFit, Floats, Floats]:
     """Return the fit at the given state, and the positions and parameters after one Gauss-Newton step."""
-    away_m = positions_m[:, np.newaxis] - (ranges.sites_m + correction.shifts @ parameters)
+    away_m = positions_m[:, np.newaxis] - ranges.sites_m
     lengths_m = np.maximum(np.linalg.norm(away_m, axis=2), _TINY)
     own = away_m / lengths_m[..., np.newaxis]
-    shared = correction.delays - (own.transpose(1, 0, 2) @ correction.shifts).transpose(1, 0, 2)
-    errors_m = ranges.ranges_m - lengths_m - correction.delays @ parameters
+    errors_m = ranges.ranges_m - lengths_m - delays @ parameters
 
     # Subtracting each transmission's weighted mean eliminates its time. Its prior adds three rows.
-    rows = np.concatenate([own, shared, errors_m[..., np.newaxis]], axis=2)
+    rows = np.concatenate([own, delays, errors_m[..., np.newaxis]], axis=2)
     rows -= (ranges.precision / ranges.precision.sum(axis=1, keepdims=True))[:, np.newaxis] @ rows
     rows *= np.sqrt(ranges.precision)[..., np.newaxis]
     priors = np.zeros((len(rows), 3, rows.shape[2]))
@@ -134,8 +117,6 @@ def _step(
 
     longest_m = _STEP_SHARE * np.where(ranges.precision > 0, lengths_m, 0.0).max(axis=1)
     change = inverse @ gradient
-    change /= max(1.0, float(np.abs(correction.shifts @ change).max() / np.median(longest_m)))
     steps_m = absorbed[..., -1] - absorbed[..., :-1] @ change
     steps_m /= np.maximum(1.0, np.linalg.norm(steps_m, axis=1) / longest_m)[:, np.newaxis]
-    fit = JointFit(parameters, positions_m, squares, float(np.vdot(inverse, normal)))
-    return fit, positions_m + steps_m, parameters + change
+    return JointFit(parameters, positions_m, squares), positions_m + steps_m, parameters + change

@@ -19,6 +19,11 @@ from heimdall.model.propagation import PathPrior, path_prior
 from heimdall.stamps.receptions import FEWEST_STAMPS
 from heimdall.wire.job import Arrival, Arrivals
 
+FEWEST_DEGREES: Final = 0.5
+"""Minimum degrees of freedom that a fix's residuals need to be used for estimating the timing noise.
+
+With fewer, the residuals mostly reflect the assumed height of the transmitter.
+"""
 _NORMAL_95, _NORMAL_99 = 1.645, 2.326
 _LOST_BY_CAP: Final = 0.1
 """Bias correction for χ² values that have been capped at their 95 % quantile.
@@ -50,7 +55,6 @@ class Residuals:
         prior: the path that the job describes.
         left_out: the receivers that the model did not believe.
         of_all: the misfit of all `arrivals`.
-        of_used: the misfit without those that were left out.
     """
 
     arrivals: Sequence[Arrival]
@@ -59,7 +63,6 @@ class Residuals:
     prior: PathPrior
     left_out: frozenset[str]
     of_all: Misfit
-    of_used: Misfit
 
     @classmethod
     def of(cls, job: Arrivals, fix: Mapping[str, Any], pooled: Arrivals | None = None) -> Self | None:
@@ -82,7 +85,6 @@ class Residuals:
             suspects = left_out if pooled is None else measured.keys()
             measured = {name: ns for name, ns in measured.items() if abs(ns) <= possible_ns or name not in suspects}
         arrivals = [arrival for arrival in job.receivers if arrival.id in measured]
-        used = [arrival for arrival in arrivals if arrival.id not in left_out]
 
         # Timestamps hash like their receivers, so they would all collide in the prior's cache.
         channels = tuple(range(len(job.receivers)))
@@ -90,15 +92,13 @@ class Residuals:
         path = fix.get("path") or {}
         height_m = prior.height_m if path.get("height_m") is None else path["height_m"]
         place = fix["position"]["longitude"], fix["position"]["latitude"], height_m
-        spent = _spent_on_height(prior, path)
-        of_all = _misfit(arrivals, measured, place, spent)
-        of_used = of_all if len(used) == len(arrivals) else _misfit(used, measured, place, spent)
+        of_all = _misfit(arrivals, measured, place, _spent_on_height(prior, path))
         residuals_ns = [measured[arrival.id] for arrival in arrivals]
-        return cls(arrivals, residuals_ns, place, prior, left_out.intersection(measured), of_all, of_used)
+        return cls(arrivals, residuals_ns, place, prior, left_out.intersection(measured), of_all)
 
     def least_squares_ns(self) -> Floats:
         """Return the residuals that a fit of all `arrivals` would leave, with no receiver left out."""
-        return _refitted(self.arrivals, self.residuals_ns, self.fix) * list(map(sigma_ns, self.arrivals))
+        return refit_matrix(self.arrivals, self.fix) @ self.residuals_ns * list(map(sigma_ns, self.arrivals))
 
     def without(self, names: Container[str]) -> Misfit:
         """Return the misfit of all other receivers, whichever ones the model has left out."""
@@ -153,17 +153,17 @@ def _misfit(
     """Return the misfit after a linearised refit of the position and the time of transmission."""
     if len(arrivals) <= FEWEST_STAMPS:
         return Misfit(0.0, 0.0)
-    remaining = _refitted(arrivals, [residuals_ns[arrival.id] for arrival in arrivals], fix)
+    remaining = refit_matrix(arrivals, fix) @ [residuals_ns[arrival.id] for arrival in arrivals]
     return Misfit(float(remaining @ remaining), len(arrivals) - FEWEST_STAMPS - spent)
 
 
-def _refitted(arrivals: Sequence[Arrival], residuals_ns: Sequence[float], fix: tuple[float, float, float]) -> Floats:
-    """Return the residuals, in sigmas, of a least-squares fit that is linearised at the fix."""
+def refit_matrix(arrivals: Sequence[Arrival], fix: tuple[float, float, float]) -> Floats:
+    """Return the matrix that turns errors in nanoseconds into residuals in sigmas, by least squares around the fix."""
     towards = east_north_up_m([arrival.geolocation.coordinates for arrival in arrivals], fix)
     towards /= np.maximum(np.linalg.norm(towards, axis=1, keepdims=True), np.finfo(float).tiny)
     sigmas_ns = np.array(list(map(sigma_ns, arrivals)))
     slopes = np.column_stack([towards[:, :2], np.ones(len(arrivals))]) / sigmas_ns[:, np.newaxis]
-    errors = np.array(residuals_ns) / sigmas_ns
+    errors = np.diag(1 / sigmas_ns)
     return np.asarray(errors - slopes @ np.linalg.lstsq(slopes, errors)[0])
 
 

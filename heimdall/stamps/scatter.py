@@ -10,7 +10,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.stamps.receptions import FEWEST_STAMPS
-from heimdall.stamps.residuals import Misfit, Residuals, are_consistent, sigma_ratio
+from heimdall.stamps.residuals import FEWEST_DEGREES, Misfit, Residuals, are_consistent, sigma_ratio
 from heimdall.stamps.steady import SteadyResidual, steady_residuals
 from heimdall.wire.job import Arrivals
 
@@ -25,8 +25,6 @@ _SOUND_MISFIT: Final = 1.5
 
 Sound fixes give about 1. Those that pass by luck are spread over the whole range of the test, and give about 2.2.
 """
-_STEADY_SHARE: Final = 0.5
-"""Share of the residuals' variance that a lone steady receiver must cause. One among several may be chance."""
 _ALL_OF_FIRST: Final = 60
 """Number of transmissions at the start of the input that are all used to estimate the timing noise.
 
@@ -35,11 +33,6 @@ the timing sigma to about 5 %.
 """
 _FEWEST_TRANSMISSIONS: Final = 5
 """Minimum number of transmissions for an estimate. Fewer would not be representative of the network."""
-_FEWEST_DEGREES: Final = 0.5
-"""Minimum degrees of freedom that a fix's residuals need to be used for estimating the timing noise.
-
-With fewer, the residuals mostly reflect the assumed height of the transmitter.
-"""
 _CULPRIT_SHARE: Final = 0.8
 """Fraction of the rejected timestamps' summed residuals that must come from one receiver for it to count as faulty.
 
@@ -73,6 +66,7 @@ class Contradiction:
         time_sigma_ns: the clock sigma that would match, if the residuals are scatter.
         steady: the residuals that are steady, if any.
         is_calibrated: whether the clocks of those receivers have been corrected already.
+        is_confined: whether the other receivers' residuals are no larger than their sigma.
         is_uneven: whether the consistent fixes are as good as the sigma says, so that the error spares them.
         is_remainder: whether this is the scatter that is left without the receivers that have a steady error.
     """
@@ -82,6 +76,7 @@ class Contradiction:
     time_sigma_ns: float = math.nan
     steady: Sequence[SteadyResidual] = ()
     is_calibrated: bool = False
+    is_confined: bool = False
     is_uneven: bool = False
     is_remainder: bool = False
 
@@ -112,19 +107,18 @@ class Scatter:
     def contradictions(self) -> list[Contradiction]:
         """Return the significant mismatches between the residuals and the sigma: a steady error first, then scatter."""
         faulty = self._faulty()
-        scatter = self._scatter(each.of_used if each.left_out & faulty else each.of_all for each in self._sample)
+        misfits = (each.without(each.left_out) if each.left_out & faulty else each.of_all for each in self._sample)
+        scatter = self._scatter(misfits)
         whole = _mismatch(residuals.of_all for residuals in self._sample) if faulty or scatter else None
         if whole is None or whole.ratio < 1 or not (steady := steady_residuals(self._sample)):
             return [scatter] if scatter else []
         names = {each.receiver for each in steady}
         # Some fixes have blamed the wrong receiver, so their own misfit still includes the steady error.
         rest = self._scatter(each.without(names) for each in self._sample) if scatter else None
-        if scatter and rest and len(names) == 1 and rest.ratio**2 > (1 - _STEADY_SHARE) * whole.ratio**2:
-            return [scatter]
         is_calibrated = any(
             arrival.time_error_ns for each in self._sample for arrival in each.arrivals if arrival.id in names
         )
-        found = replace(whole, steady=steady, is_calibrated=is_calibrated)
+        found = replace(whole, steady=steady, is_calibrated=is_calibrated, is_confined=not rest or rest.ratio < 1)
         # A small remainder may be the same error, spread over the other receivers.
         return [found, replace(rest, is_remainder=True)] if rest and rest.ratio > MISLEADING else [found]
 
@@ -159,7 +153,7 @@ class Scatter:
 
 def _mismatch(misfits: Iterable[Misfit]) -> Contradiction | None:
     """Return the ratio of the residuals to the specified sigma, if it differs significantly from 1."""
-    chosen = [misfit for misfit in misfits if misfit.degrees >= _FEWEST_DEGREES]
+    chosen = [misfit for misfit in misfits if misfit.degrees >= FEWEST_DEGREES]
     if len(chosen) < _FEWEST_TRANSMISSIONS:
         return None
     squares, degrees = np.array(chosen).T

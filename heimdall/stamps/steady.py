@@ -15,7 +15,7 @@ import numpy as np
 
 from heimdall.geo.joint_fit import Floats
 from heimdall.geo.sites import east_north_up_m
-from heimdall.stamps.residuals import Residuals, sigma_ns
+from heimdall.stamps.residuals import FEWEST_DEGREES, Residuals, refit_matrix, sigma_ns, sigma_ratio
 
 Variable = Literal["time", "position"]
 
@@ -34,6 +34,14 @@ It has a margin for transmitters that send several times, with the same multipat
 """
 _CLEARLY_BETTER: Final = 0.7
 """Factor by which time or position must improve on a constant. Chance gives about 1."""
+_NEARLY_NOTHING: Final = 0.35
+"""Share of the residuals that a description may leave, and still count as complete. A steady drift leaves 0.5."""
+_CERTAIN: Final = 5.0
+"""Standard errors by which a constant must differ from 0. It has a margin for repeated multipath."""
+_MINOR: Final = 0.2
+"""Share of the largest constant below which another is not reported. Linearising at wrong fixes can cause as much."""
+_RIDGE: Final = 1e-10
+"""Relative diagonal loading. Constants that the transmitters' positions do not determine get a huge standard error."""
 _TYPICAL_QUANTILE: Final = 0.9
 """Residuals are capped at this quantile of their sizes, so that a few garbled packets do not decide."""
 
@@ -54,9 +62,56 @@ class SteadyResidual(NamedTuple):
 def steady_residuals(sample: Sequence[Residuals]) -> list[SteadyResidual]:
     """Return the steady residuals of transmissions that are in order of time, the largest first."""
     # The paths of a sky wave differ by far more than any fault of the network.
-    sample = [each for each in sample if each.prior.propagation != "sky" and each.of_all.degrees > 0]
+    sample = [each for each in sample if each.prior.propagation != "sky" and each.of_all.degrees >= FEWEST_DEGREES]
     # A fix's own residuals show an error in full. But they jump about if its receiver is left out only now and then.
-    return _of_receivers(sample, attrgetter("residuals_ns")) or _of_receivers(sample, Residuals.least_squares_ns)
+    alone = _of_receivers(sample, attrgetter("residuals_ns")) or _of_receivers(sample, Residuals.least_squares_ns)
+    constants, left = _constant_offsets(sample)
+    if len(alone) == 1 and (rest := _left_without(sample, alone[0].receiver)) is not None:
+        if rest > _UNPREDICTED:  # One receiver among several may look steady by chance.
+            alone = []
+        elif rest < _NEARLY_NOTHING and [each.receiver for each in constants] != [alone[0].receiver]:
+            return alone  # In a small area, several constants can mimic one receiver's changing error.
+    are_better = left < (_UNPREDICTED if len(constants) > len(alone) else _NEARLY_NOTHING)
+    return sorted(constants if constants and are_better else alone, key=lambda each: -max(map(abs, each.values_ns)))
+
+
+def _left_without(sample: Sequence[Residuals], receiver: str) -> float | None:
+    """Return the share of the residuals that is left without a receiver, or None if the others have hardly any."""
+    rest = [misfit for each in sample if (misfit := each.without({receiver})).degrees >= FEWEST_DEGREES]
+    if len(rest) <= _FEWEST_NEIGHBOURS:
+        return None
+    return sigma_ratio(*np.array(rest).T) / sigma_ratio(*np.array([each.of_all for each in sample]).T)
+
+
+def _constant_offsets(sample: Sequence[Residuals]) -> tuple[list[SteadyResidual], float]:
+    """Fit one constant per receiver. Return those that are certain, and the share of the residuals that is left.
+
+    Each fix absorbs a part of such constants, and which part depends on its position. Only a joint fit shows them.
+    """
+    names = np.unique([arrival.id for each in sample for arrival in each.arrivals])
+    freedom = sum(each.of_all.degrees for each in sample) - len(names)
+    if freedom <= len(names):
+        return [], 1.0
+    cap = np.quantile([each.of_all.squares for each in sample], _TYPICAL_QUANTILE) + 1
+    blocks = [
+        refit_matrix(each.arrivals, each.fix)
+        @ np.column_stack([np.equal.outer([arrival.id for arrival in each.arrivals], names), each.residuals_ns])
+        * math.sqrt(cap / max(each.of_all.squares, cap))
+        for each in sample
+    ]
+    rows = np.concatenate(blocks)
+    effects, residuals = rows[:, :-1], rows[:, -1]
+    normal = effects.T @ effects
+    inverse = np.linalg.inv(normal + _RIDGE * normal.trace() * np.eye(len(names)))
+    offsets_ns = inverse @ (residuals @ effects)
+    left = float(np.linalg.norm(residuals - effects @ offsets_ns))
+    # Only differences between receivers are determined, so the median receiver is the reference.
+    middle = np.argsort(offsets_ns)[(len(names) - 1) // 2]
+    offsets_ns -= offsets_ns[middle]
+    errors_ns = left * np.sqrt((inverse.diagonal() - 2 * inverse[middle] + inverse[middle, middle]) / freedom)
+    is_certain = np.abs(offsets_ns) > np.maximum(_CERTAIN * errors_ns, _MINOR * np.abs(offsets_ns).max())
+    found = zip(names[is_certain].tolist(), offsets_ns[is_certain].tolist(), strict=True)
+    return [SteadyResidual(name, (ns,), None) for name, ns in found], left / float(np.linalg.norm(residuals))
 
 
 def _of_receivers(sample: Sequence[Residuals], in_ns: Callable[[Residuals], Iterable[float]]) -> list[SteadyResidual]:
@@ -65,7 +120,7 @@ def _of_receivers(sample: Sequence[Residuals], in_ns: Callable[[Residuals], Iter
         for arrival, residual_ns in zip(residuals.arrivals, in_ns(residuals), strict=True):
             by_receiver[arrival.id].append((residual_ns, sigma_ns(arrival), *residuals.fix))
     found = (_steady(name, np.array(rows)) for name, rows in by_receiver.items() if len(rows) > _FEWEST_NEIGHBOURS)
-    return sorted(filter(None, found), key=lambda steady: -max(map(abs, steady.values_ns)))
+    return list(filter(None, found))
 
 
 def _steady(receiver: str, rows: Floats) -> SteadyResidual | None:

@@ -20,11 +20,6 @@ from heimdall.transmission import Transmission
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
 
-_CONVINCING_SPARES: Final = 2
-"""Number of receivers beyond three with which a consistent fix rules out a steady error.
-
-With one, the error cancels in the residuals along whole lines of positions, so the fix gets at least a warning.
-"""
 _JUDGED_FOR_AREA: Final = 200
 """Number of fixes at the start of the input that decide whether to suggest a search area."""
 _MANY_OUTSIDE: Final = (10, 0.1)
@@ -111,18 +106,14 @@ class Review:
 
 
 def _warn_if_affected(outcome: Outcome, job: Arrivals, found: Contradiction, warnings: Mapping[str, str]) -> None:
-    """Add the warnings to a fix, unless it shows that it is not affected.
+    """Add the warnings to a fix, and flag it unless its own residuals speak for it.
 
-    A wall, or a clock that fails later, spares some fixes, which then pass their own consistency test. An understated
-    sigma spares none, so a fix passes only by luck.
+    A wall, or a clock that fails later, spares some fixes, which then pass their own consistency test. They keep the
+    warning, because an error can also cancel in the residuals.
     """
-    if found.steady and {steady.receiver for steady in found.steady}.isdisjoint(each.id for each in job.receivers):
+    if found.is_confined and {each.receiver for each in found.steady}.isdisjoint(each.id for each in job.receivers):
         return
-    spare = len(job.receivers) - UNAMBIGUOUS_RECEIVERS
-    has_passed = spare > 0 and "inconsistent" not in outcome.flags
-    if has_passed and spare >= _CONVINCING_SPARES and (found.steady or found.is_uneven):
-        return
-    if has_passed and found.is_uneven:
+    if found.is_uneven and len(job.receivers) > UNAMBIGUOUS_RECEIVERS and "inconsistent" not in outcome.flags:
         outcome.explain(warnings)
     else:
         outcome.doubt(warnings)

@@ -81,21 +81,45 @@ def test_steady_residuals_are_described_and_no_sigma_is_advised(count, fault, se
 
 @pytest.mark.parametrize("count", [4, 6])
 def test_wall_flags_only_the_fixes_behind_it(count):
-    """The other fixes are right. With only one spare receiver they cannot prove that, so they keep the warning."""
+    """The other fixes are right. They cannot prove that, so they keep the warning."""
     is_behind = np.random.default_rng(0).uniform(-1, 1, (40, 2))[:, 0] < 0
     _, fixes = review(count, late_m=wall(count))
     is_flagged = np.array(["inconsistent" in fix.flags for fix in fixes])
     assert is_flagged.tolist() == [fix.quality.consistency < 0.01 for fix in fixes]
     assert is_flagged[is_behind].all()
     assert is_flagged[~is_behind].sum() <= 1  # The consistency test has 1 % of false alarms.
-    assert ["steady_error" in codes(fix) for fix in fixes] == (is_flagged | (count == 4)).tolist()
+    assert all("steady_error" in codes(fix) for fix in fixes)
 
 
-def test_fixes_that_pass_their_test_by_luck_are_flagged():
-    """Among four receivers, a moderate clock error leaves some wrong fixes with small residuals."""
-    _, fixes = review(4, late_m=np.array([0, 0, 0, 9]))
+@pytest.mark.parametrize(("late_m", "noise_m"), [([0, 0, 0, 9], 1), ([0, 0, 0, 9, 0], 2.5)])
+def test_fixes_that_pass_their_test_by_luck_are_flagged(late_m, noise_m):
+    """A moderate clock error leaves some wrong fixes with small residuals."""
+    _, fixes = review(len(late_m), late_m=np.array(late_m), noise_m=noise_m)
     assert any(fix.quality.consistency > 0.01 for fix in fixes)
     assert all("inconsistent" in fix.flags for fix in fixes)
+
+
+@pytest.mark.parametrize("late_m", [(20, 16, 0, 0, 0), (0, 0, 16, 20, 0), (0, 30, 0, 0)])
+def test_constant_delays_are_reported_as_constants_of_their_full_size(late_m):
+    """The fixes absorb a part of them, which changes with the position, and blame healthy receivers for the rest."""
+    warnings, _ = review(len(late_m), late_m=np.array(late_m), reach_m=450)
+    found_ns = dict(re.findall(r"(rx\d) \((\d+) ns late, with no trend", warnings["steady_error"]))
+    expected_ns = {f"rx{index}": 3.34 * metres for index, metres in enumerate(late_m) if metres}
+    assert {name: float(ns) for name, ns in found_ns.items()} == pytest.approx(expected_ns, rel=0.2)
+    assert "changing" not in warnings["steady_error"]
+    assert "sigma_mismatch" not in warnings
+
+
+@pytest.mark.parametrize(("noise_m", "is_warned"), [(1, False), (2.2, True)])
+def test_fix_without_the_steady_receiver_is_spared_only_if_the_others_match_their_sigma(noise_m, is_warned):
+    """Otherwise that receiver does not explain the residuals, and the fix's ellipse is too small as well."""
+    rng, jobs = np.random.default_rng(0), []
+    for count in [6] * 40 + [5]:
+        layout = Layout.of(SITES_M[:count], rng.uniform(-220, 220, 2))
+        errors_m = rng.normal(0, noise_m, count) + 60 * (np.arange(count) == 5)
+        jobs.append(layout.arrivals(layout.ground_m() + errors_m, 3.34))
+    *_, last = builtin().locate_many(jobs, report=heimdall.InputReport())
+    assert ("steady_error" in codes(last)) == is_warned
 
 
 def test_scatter_beside_a_steady_error_is_reported_too():

@@ -155,8 +155,11 @@ class Wandering:
 
 
 def _departures(anchor: PooledTimes, packet: Packet) -> dict[str, float]:
-    """Return by how many sigmas each timestamp departs from the anchor, apart from the time of sending."""
-    column = {name: index for index, name in enumerate(anchor.ids) if anchor.counts[index] > 1}
+    """Return by how many sigmas each timestamp departs from the anchor, apart from the time of sending.
+
+    A receiver with few packets in the anchor is skipped: an outlier there would look like a lasting departure.
+    """
+    column = {name: index for index, name in enumerate(anchor.ids) if anchor.counts[index] >= _OUTVOTING}
     own = [index for index, name in enumerate(packet.ids) if name in column]
     if len(own) <= 1:
         return {}

@@ -239,6 +239,17 @@ def test_source_at_rest_stays_pooled_even_if_its_sigma_is_understated(true_ns):
     assert np.mean(np.greater(counts, 1)) > 0.9
 
 
+@pytest.mark.slow
+def test_source_at_rest_stays_pooled_although_some_timestamps_are_outliers():
+    """One at a receiver that has seldom heard the source must not look like a lasting departure."""
+    rng, network, pool, counts = np.random.default_rng(2), Network(), heimdall.Pool(), []
+    sites_m = network.sites_m(rng)
+    for device, place_m in enumerate(rng.uniform(-5000, 5000, (40, 2))):
+        jobs = network.packets(rng, sites_m, place_m, "meter", 30)
+        counts += [add_to(pool, str(device), each).packets for each in jobs][8:]
+    assert np.mean(np.greater(counts, 1)) > 0.975
+
+
 def test_slow_movement_is_noticed_although_each_packet_reaches_only_three_receivers():
     """Successive packets then seldom share all of their receivers."""
     rng, pool, counts = np.random.default_rng(2), heimdall.Pool(), []

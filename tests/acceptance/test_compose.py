@@ -109,6 +109,8 @@ def test_results_and_dead_letters_survive_a_restart_of_redis_and_rabbitmq(compos
     read = [*redis, "mget", "a", "b", "heimdall:result:kept", "heimdall:result:short"]
     stored = composed.run(read)
     assert '"position"' in stored
+    # A failed job is acknowledged a second after its reply. Before that, a restart would repeat its dead letter.
+    composed.until(["wget", "-q", "-O", "-", "http://127.0.0.1:8080/metrics"], r"\nheimdall_in_flight\S* 0\.0")
     for name in ("redis", "rabbitmq"):
         composed.restart(Service.of(name))
     assert composed.run(read) == stored

@@ -122,5 +122,6 @@ def test_results_and_dead_letters_survive_a_restart_of_redis_and_rabbitmq(compos
 def test_prometheus_scrapes_every_target(composed: Room) -> None:
     """Prometheus discovers the workers through DNS and scrapes the broker through its metrics plugin."""
     query = "http://127.0.0.1:9090/api/v1/query?query=up"
-    output = composed.until(["wget", "-q", "-O", "-", query], r'"value":\[[\d.]+,"1"\].*"value":\[[\d.]+,"1"\]')
-    assert {found["value"][1] for found in json.loads(output)["data"]["result"]} == {"1"}
+    output = composed.until(["wget", "-q", "-O", "-", query], r'(.*?"value":\[[\d.]+,"1"\]){3}')
+    found = {each["metric"]["job"]: each["value"][1] for each in json.loads(output)["data"]["result"]}
+    assert found == {"heimdall-worker": "1", "rabbitmq": "1", "rabbitmq-alarms": "1"}

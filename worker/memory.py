@@ -9,6 +9,7 @@ import ctypes
 import gc
 import os
 import sys
+import threading
 from contextlib import suppress
 from importlib.util import LazyLoader, find_spec, module_from_spec
 from pathlib import Path
@@ -84,7 +85,8 @@ def return_memory_soon() -> None:
 
 def _collect_and_trim() -> None:
     gc.collect()  # Takes milliseconds, because objects from the start are frozen.
-    asyncio.get_running_loop().run_in_executor(None, _trim)
+    # Not in the loop's executor: when the worker exits, that refuses work while the loop's timers still run.
+    threading.Thread(target=_trim, name="malloc-trim", daemon=True).start()
 
 
 def _trim() -> None:

@@ -1,10 +1,15 @@
 """Tests of the memory allocator tuning."""
 
+import asyncio
 import platform
 import subprocess
 import sys
+import threading
 
 import pytest
+import uvloop
+
+from worker import memory
 
 BATCHES = """
 import resource
@@ -27,3 +32,27 @@ def page_faults(setup: str) -> int:
 def test_freed_buffers_are_reused() -> None:
     """Only the first batch has to get its pages from the system."""
     assert page_faults("tune_memory()") < page_faults("") / 5
+
+
+def test_memory_is_returned_without_an_error_while_the_worker_exits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A worker that stops just after a swap still runs its timers, while it waits for the loop's executor to end."""
+    errors = []
+    done = threading.Event()
+    monkeypatch.setattr(memory, "DELAY_S", 0.0)
+    monkeypatch.setattr(memory, "_trim", done.set)
+
+    def on_error(_: asyncio.AbstractEventLoop, context: dict) -> None:
+        errors.append(context["exception"])
+        done.set()
+
+    async def exit_after_a_swap() -> None:
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(on_error)
+        loop.run_in_executor(None, done.wait, 60)  # Stands for a call to the registry that has not returned yet.
+        loop.call_soon(memory.return_memory_soon)
+        await loop.shutdown_default_executor()
+
+    uvloop.run(exit_after_a_swap())
+
+    assert errors == []
+    assert done.is_set()

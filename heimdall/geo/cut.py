@@ -39,7 +39,8 @@ def cut_at_antimeridian(ring: NDArray[np.float64], winding: int, decimals: int) 
     for exterior in _cut_stretched(np.column_stack((longitude, latitude)), winding):
         piece_longitude = _scale_from_antimeridian(exterior[:, 0], 1 / longitude_factor)
         piece_latitude = middle_deg + (exterior[:, 1] - stretched_middle_deg) / latitude_factor
-        pieces.append(round_degrees(np.column_stack((piece_longitude, piece_latitude)), 10.0**decimals))
+        rounded = round_degrees(np.column_stack((piece_longitude, piece_latitude)), 10.0**decimals)
+        pieces.append(_without_repeats(rounded))
     # Rounding may leave a narrow piece without an area.
     return _geometry([[piece.tolist()] for piece in pieces if _signed_area(piece) > 0])
 
@@ -123,6 +124,12 @@ def _cut_stretched(ring: NDArray[np.float64], winding: int) -> list[NDArray[np.f
     )
     polygons = [shape["coordinates"]] if shape["type"] == "Polygon" else shape["coordinates"]
     return [np.array(polygon[0]) for polygon in polygons]
+
+
+def _without_repeats(ring: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Drop each position that equals the one before it, as a point on the cut may after rounding."""
+    moved = np.diff(ring, axis=0).any(axis=1)
+    return ring[np.concatenate(([True], moved))]
 
 
 def _signed_area(ring: NDArray[np.float64]) -> float:

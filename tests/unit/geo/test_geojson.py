@@ -1,5 +1,6 @@
 import json
 import math
+from itertools import pairwise
 
 import numpy as np
 import orjson
@@ -98,6 +99,22 @@ def test_any_fix_gives_valid_geojson(latitude, longitude, major_exponent, ratio_
     drawn = collection(latitude, longitude, ellipses)
     assert_rfc7946(drawn)
     assert json.loads(json.dumps(drawn, allow_nan=False)) == drawn
+
+
+@pytest.mark.parametrize(
+    ("latitude", "longitude", "major", "minor", "azimuth"),
+    [
+        (0.0, 179.99918880974207, 2.4 * 10**1.5754827061981356, 0.00022, 90.0),
+        (-56.00363365108166, 179.99612517925124, 1.5 * 10**2.207253907520223, 0.00013, 90.0),
+        (89.99999999912272, 0.6046095875098274, 2.4 * 10**-4.389041319911559, 2.4 * 10**-4.389041319911559, 0.0),
+    ],
+)
+def test_cut_beside_a_vertex_repeats_no_position(latitude, longitude, major, minor, azimuth):
+    """Where ±180° passes within a rounding step of a vertex, the cut and the vertex become one position."""
+    drawn = collection(latitude, longitude, [ErrorEllipse(major, minor, azimuth, 0.95)])
+    assert_rfc7946(drawn)
+    for polygon in shapely.get_parts(shapely.geometry.shape(drawn["features"][0]["geometry"])):
+        assert all(before != after for before, after in pairwise(polygon.exterior.coords))
 
 
 def test_features_are_ordered_from_the_largest_ellipse_to_the_fix():

@@ -33,8 +33,15 @@ def _outline(ring: Ring, points: NDArray[np.float64], box: list[float]) -> Outli
     if box[2] - box[0] > _HALF_TURN_DEG:  # True of every ring that crosses ±180°.
         [crosses], [winding] = antimeridian_crossings(points)
         if crosses:
-            return cut_at_antimeridian(points[0], int(winding), ring.decimals), bounding_box(points[0], int(winding))
+            return _cut_outline(points[0], int(winding), ring.decimals)
     elif ring.every > 1 and ring.ordinary:
         points = np.ascontiguousarray(points[:, :: ring.every])
         [box] = bounding_boxes(points).tolist()
     return {"type": "Polygon", "coordinates": points}, box
+
+
+def _cut_outline(points: NDArray[np.float64], winding: int, decimals: int) -> Outline:
+    """Cut a ring at the antimeridian. The box is that of the pieces, because the cut drops those without an area."""
+    geometry = cut_at_antimeridian(points, winding, decimals)
+    polygons = [geometry["coordinates"]] if geometry["type"] == "Polygon" else geometry["coordinates"]
+    return geometry, bounding_box(np.concatenate([exterior for [exterior] in polygons]), winding)

@@ -117,6 +117,17 @@ def test_cut_beside_a_vertex_repeats_no_position(latitude, longitude, major, min
         assert all(before != after for before, after in pairwise(polygon.exterior.coords))
 
 
+@pytest.mark.parametrize("side", [1, -1])
+def test_box_leaves_out_a_tip_that_is_too_narrow_to_draw(side):
+    """An ellipse's tip reaches 2 m beyond ±180°, where rounding leaves it no area. Its box then ends at ±180° too."""
+    ellipse = ErrorEllipse(27_412.7, 30.0, 90.0, 0.95)
+    drawn = collection(0.0, side * 179.75376774874962, [ellipse])
+    assert_rfc7946(drawn)
+    west, _, east, _ = drawn["bbox"]
+    assert drawn["features"][0]["geometry"]["type"] == "Polygon"
+    assert (east if side > 0 else west) == side * 180
+
+
 def test_features_are_ordered_from_the_largest_ellipse_to_the_fix():
     """The ellipses are listed by decreasing confidence, followed by the fix.
 

@@ -42,8 +42,6 @@ _PASSING_SIGMAS: Final = 2.6
 """Residual up to which a fix with one spare receiver passes the consistency test."""
 _UNNOTICED: Final = 0.25
 """Largest probability that rounding passes the consistency test, for a pass to count as its refutation."""
-_CACHED_VALUES: Final = 4096
-"""Size of the caches for coordinates. Each uplink may be heard by a new set of gateways, but the gateways recur."""
 _WORDS: Final = {
     "position_rounded": ("coordinates", "with more digits"),
     "start_rounded": ("start times", "to the nanosecond"),
@@ -159,7 +157,7 @@ def position_steps_m(places: frozenset[Point]) -> dict[Point, float]:
     return steps_m
 
 
-@lru_cache(maxsize=_CACHED_VALUES)
+@lru_cache(maxsize=4096)
 def _step(values: frozenset[float], precision: float, coarsest: float) -> float:
     """Return the largest step of which all values are multiples, unless chance could explain that.
 
@@ -170,20 +168,13 @@ def _step(values: frozenset[float], precision: float, coarsest: float) -> float:
         precision: a step that these values are known to have, such as their last digit. It is the least one returned.
     """
     digit = min(_last_digit(values), coarsest)
-    divisors = _telling_divisors(len(values), digit, precision, coarsest)
-    found = divisors[_fit(values, divisors, digit)]
+    divisors = _DIVISORS[(_DIVISORS * coarsest >= 1) & (_DIVISORS * digit < 1)]
+    chances = (divisors * max(digit, precision)) ** len(values) * np.arange(1, len(divisors) + 1)
+    found = divisors[_fit(values, divisors, digit) & (chances <= _BY_CHANCE)]
     if len(found):
         return float(1 / found[0])
     # The values may have fewer digits only because they happen to end in zeros.
     return digit if (precision / digit) ** len(values) <= _BY_CHANCE else min(precision, coarsest)
-
-
-@lru_cache(maxsize=256)
-def _telling_divisors(count: int, digit: float, precision: float, coarsest: float) -> NDArray[np.float64]:
-    """Return the divisors, smallest first, that `count` precise values are unlikely to fit by chance."""
-    divisors = _DIVISORS[(_DIVISORS * coarsest >= 1) & (_DIVISORS * digit < 1)]
-    chances = (divisors * max(digit, precision)) ** count * np.arange(1, len(divisors) + 1)
-    return np.asarray(divisors[chances <= _BY_CHANCE])
 
 
 def _fit(values: Collection[float], divisors: ArrayLike, digit: float) -> NDArray[np.bool_]:
@@ -194,15 +185,10 @@ def _fit(values: Collection[float], divisors: ArrayLike, digit: float) -> NDArra
 
 def _last_digit(values: frozenset[float]) -> float:
     """Return the value of the last decimal place that any of the values uses."""
-    return 10.0 ** -max(map(_decimals, values), default=0)
+    decimals = (len(f"{value:.{_MOST_DECIMALS}f}".rstrip("0").partition(".")[2]) for value in values)
+    return 10.0 ** -max(decimals, default=0)
 
 
-@lru_cache(maxsize=_CACHED_VALUES)
-def _decimals(value: float) -> int:
-    return len(f"{value:.{_MOST_DECIMALS}f}".rstrip("0").partition(".")[2])
-
-
-@lru_cache(maxsize=_CACHED_VALUES)
 def _as_typed(place: Point) -> tuple[float, ...]:
     """Return the latitude and longitude, without the digits that storing them in single precision has added."""
     degrees = place.latitude, place.longitude

@@ -33,7 +33,6 @@ class MicroBatcher(Generic[Item]):
         policy: decides when a batch is dispatched.
         run_batch: runs one micro-batch of 1 to `max_batch_size` items to completion.
         on_crash: called with an exception that `run_batch` raised, which is a bug.
-        on_given_up: called with the number of urgent items in a batch that expired while they waited here.
     """
 
     def __init__(
@@ -42,13 +41,11 @@ class MicroBatcher(Generic[Item]):
         run_batch: Callable[[list[Item], Batch[Item]], Awaitable[None]],
         *,
         on_crash: Callable[[BaseException], None],
-        on_given_up: Callable[[int], None] = lambda _: None,
     ) -> None:
         self._wake = asyncio.Event()
         self._scheduler: Scheduler[Item] = Scheduler(policy, self._wake.set)
         self._run_batch = run_batch
         self._on_crash = on_crash
-        self._on_given_up = on_given_up
         self._tasks: set[asyncio.Task[None]] = set()
         self._active_at = time.monotonic()
         """When a batch last ended, or an item arrived at an idle batcher."""
@@ -131,8 +128,6 @@ class MicroBatcher(Generic[Item]):
             self._tasks.discard(ended)
             self._wake.set()
 
-        if batch.is_urgent and batch.work < len(batch.tickets):
-            self._on_given_up(sum(ticket.arrival <= ticket.deadline < batch.started for ticket in batch.tickets))
         task = asyncio.create_task(self._run_guarded(batch))
         self._tasks.add(task)
         task.add_done_callback(on_done)

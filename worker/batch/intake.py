@@ -42,10 +42,7 @@ class Intake:
         self._claims = claims
         self._run_batch = run_batch
         self._batcher: MicroBatcher[Delivery] = MicroBatcher(
-            policy,
-            self._run,
-            on_crash=lambda error: log.error("batch.crashed", exc_info=error),
-            on_given_up=metrics.shed.inc,
+            policy, self._run, on_crash=lambda error: log.error("batch.crashed", exc_info=error)
         )
         self._metrics = metrics
         self._max_body_bytes = max_body_bytes
@@ -117,12 +114,20 @@ class Intake:
         self._batcher.put(ticket_of(delivery))
 
     async def _run(self, deliveries: Sequence[Delivery], slot: Batch[Delivery]) -> None:
-        if slot.work < len(deliveries) and slot.started > self._batcher.idle_at + _BUSY_S:
-            self._metrics.lately_given_up.add(len(deliveries) - slot.work)
+        if slot.work < len(deliveries):
+            self._count_given_up(slot)
         try:
             await self._run_batch(deliveries, slot)
         finally:
             self._claims.forget(deliveries)
+
+    def _count_given_up(self, batch: Batch[Delivery]) -> None:
+        """Count a batch's expired jobs. Only the urgent ones that arrived in time were shed by this worker."""
+        expired = [ticket for ticket in batch.tickets if ticket.deadline < batch.started]
+        if batch.is_urgent:
+            self._metrics.shed.inc(sum(ticket.arrival <= ticket.deadline for ticket in expired))
+        if batch.started > self._batcher.idle_at + _BUSY_S:
+            self._metrics.lately_given_up.add(len(expired))
 
 
 def ticket_of(delivery: Delivery) -> Ticket[Delivery]:

@@ -363,19 +363,6 @@ async def test_one_lane_does_not_hide_a_hang_in_the_other(hung, other, stepping)
     await batcher.cancel()
 
 
-async def test_only_urgent_items_that_expired_here_count_as_given_up():
-    """An item that had expired before it arrived may come from a publisher with a wrong clock."""
-    stage, counts = Stage(), []
-    batcher = Batcher(BatchPolicy(), stage.run_batch, on_crash=stage.crashes.append, on_given_up=counts.append)
-    for item, left_s in [("A", 0), ("B", -1), ("c", 0), ("D", 3600)]:
-        batcher.put(item, left_s)
-    task = asyncio.create_task(batcher.run())
-    await batcher.drain()
-    task.cancel()
-    assert sum(counts) == 1
-    assert sorted(item for batch in stage.batches for item in batch) == list("ABDc")
-
-
 async def test_small_items_overtake_those_that_exceed_the_batch_byte_limit():
     """A batch takes the first waiting item, plus any later items that fit within its byte limit.
 

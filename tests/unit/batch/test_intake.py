@@ -1,4 +1,5 @@
 import asyncio
+import time
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -159,3 +160,18 @@ async def test_expired_jobs_show_an_overload_only_at_a_busy_worker(monkeypatch, 
     running.cancel()
     overload = desk.metrics.lately_given_up.overload()
     assert (overload and overload.given_up) == given_up
+
+
+async def test_only_urgent_jobs_that_expired_in_the_worker_count_as_shed(desk, monkeypatch):
+    """A job that had expired before it arrived may come from a publisher with a wrong clock."""
+    now_s, monotonic_s = time.time(), time.monotonic()
+    with monkeypatch.context() as clocks:  # The jobs arrive a minute before the batcher starts.
+        clocks.setattr(time, "time", lambda: now_s - 60)
+        clocks.setattr(time, "monotonic", lambda: monotonic_s - 60)
+        for name, priority, left_s in [("shed", 9, -30), ("old", 9, -90), ("normal", 0, -30), ("timely", 9, 3600)]:
+            desk.take(name, priority=priority, headers={"deadline_ms": int(1000 * (now_s + left_s))})
+    running = asyncio.create_task(desk.intake.run())
+    await desk.intake.drain()
+    running.cancel()
+    assert desk.value("heimdall_shed_jobs_total") == 1
+    assert sorted(desk.ran) == ["normal", "old", "shed", "timely"]

@@ -11,8 +11,9 @@ from typing import Final
 
 import numpy as np
 
+from heimdall.calibration.joint_fit import OWN_UNKNOWNS, Ranges, fit_jointly
 from heimdall.calibration.references import Reference
-from heimdall.geo.joint_fit import OWN_UNKNOWNS, Floats, Ranges, fit_jointly
+from heimdall.calibration.variances import Floats
 from heimdall.geo.paths import METRES_PER_NS
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.sites import east_north_up_m

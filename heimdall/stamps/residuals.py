@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, Self
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.geo.joint_fit import Floats
+from heimdall.geo.receiver_geometry import Floats
 from heimdall.geo.sites import east_north_up_m, longest_baseline_ns
 from heimdall.model.propagation import PathPrior, path_prior
 from heimdall.stamps.receptions import FEWEST_STAMPS

@@ -13,7 +13,7 @@ from typing import Final, Literal, NamedTuple
 
 import numpy as np
 
-from heimdall.geo.joint_fit import Floats
+from heimdall.geo.receiver_geometry import Floats
 from heimdall.geo.sites import east_north_up_m
 from heimdall.stamps.residuals import FEWEST_DEGREES, Residuals, refit_matrix, sigma_ns, sigma_ratio
 

@@ -12,9 +12,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 import numpy as np
-from numpy.typing import NDArray
 
-Floats = NDArray[np.float64]
+from heimdall.calibration.variances import Floats
 
 OWN_UNKNOWNS: Final = 3
 """Degrees of freedom that each transmission uses: east, north and time. Its height has a prior."""

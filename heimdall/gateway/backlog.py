@@ -11,6 +11,8 @@ import math
 from bisect import bisect_right
 from collections import OrderedDict, deque
 from dataclasses import dataclass, field
+from itertools import islice
+from statistics import median
 from typing import Final, NamedTuple
 
 _MARGIN: Final = 0.8
@@ -41,10 +43,12 @@ _HANG_UPS_APART_S: Final = 0.25
 _HANG_UPS_KEPT: Final = 20
 """They count for this multiple of their wait. Finding out again costs about a tenth of the answers in that time."""
 _OUTWAITED: Final = 1.2
-"""A request that is answered after this multiple of their wait shows that not all requests are so impatient."""
+"""A request that waits for this multiple of their usual wait shows that not all requests are so impatient."""
 _PATIENT_VOTES: Final = 4
 _VOTES: Final = (-20, 8)
-"""Such an answer outweighs so many hang-ups. The limits on the balance let a change show within seconds."""
+"""Such a request outweighs so many hang-ups. The limits on the balance let a change show within seconds."""
+_OLDEST: Final = 32
+"""Number of unanswered jobs that vote too. With a slow model, users may cancel before anyone has been answered."""
 _PROGRAMS: Final = 64
 """Number of a caller's programs whose hang-ups are remembered."""
 
@@ -85,13 +89,17 @@ class _HangUps:
     def longest_s(self) -> float:
         return max(waited_s for _, waited_s in self.latest)
 
+    @property
+    def outwaited_s(self) -> float:
+        return _OUTWAITED * median(waited_s for _, waited_s in self.latest)
+
     def hung_up(self, waited_s: float, now: float) -> None:
         self.votes = min(self.votes + 1, _VOTES[1])
         if not self.latest or now > self.latest[-1][0] + _HANG_UPS_APART_S:
             self.latest.append((now, waited_s))
 
     def answered(self, waited_s: float) -> None:
-        if waited_s > _OUTWAITED * self.longest_s:
+        if waited_s > self.outwaited_s:
             self.votes = max(self.votes - _PATIENT_VOTES, _VOTES[0])
 
     def patience_s(self, now: float) -> float:
@@ -123,7 +131,13 @@ class _Caller:
     def patience_s(self, asker: Asker, now: float) -> float:
         """Return how long a request really waits."""
         hang_ups = self.hang_ups.get(asker)
-        return min(asker.timeout_s, hang_ups.patience_s(now)) if hang_ups else asker.timeout_s
+        if hang_ups is None:
+            return asker.timeout_s
+        sent_before = now - hang_ups.outwaited_s
+        old = [job for job in islice(self.jobs.values(), _OLDEST) if job.asker == asker and job.sent_at < sent_before]
+        if sum(_PATIENT_VOTES if job.is_awaited else -1 for job in old) > 0:
+            return asker.timeout_s
+        return min(asker.timeout_s, hang_ups.patience_s(now))
 
     def forget(self, sent_before: float) -> None:
         while self.oldest_sent_at < sent_before and not next(iter(self.jobs.values())).is_awaited:

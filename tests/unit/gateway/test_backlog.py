@@ -27,9 +27,10 @@ class Request:
 
 
 class World:
-    """A gateway and a worker, which computes up to `batch` jobs at a time."""
+    """A gateway and a worker, which computes up to `batch` jobs at a time, and needs `fixed_s` more for each batch."""
 
-    def __init__(self, job_s, batch=3, jitter=0.1, seed=0):
+    def __init__(self, job_s, batch=3, jitter=0.1, seed=0, fixed_s=0.0):
+        self.fixed_s = fixed_s
         self.job_s, self.batch, self.jitter, self.random = job_s, batch, jitter, random.Random(seed)
         self.backlog, self.requests, self.queue, self.now = Backlog(), [], deque(), 0.0
         self.is_busy, self.down_until = False, 0.0
@@ -100,7 +101,7 @@ class World:
                     self.at(self.now + 0.001, request.then)
 
         self.is_busy = True
-        seconds = len(batch) * self.job_s * self.random.uniform(1 - self.jitter, 1 + self.jitter)
+        seconds = (self.fixed_s + len(batch) * self.job_s) * self.random.uniform(1 - self.jitter, 1 + self.jitter)
         self.at(max(self.now, self.down_until) + seconds, reply)
 
 
@@ -192,6 +193,18 @@ def test_impatient_callers_do_not_get_the_patient_ones_of_their_token_refused():
     world.offer(1, 0, 60, patience_s=2.0)
     for _ in range(100):
         world.keep_asking(60)
+    assert world.run().refused == 0
+
+
+@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("share", [0.1, 0.5])
+@pytest.mark.parametrize(("fixed_s", "latest_s"), [(2.0, 2.0), (5.0, 2.0), (5.0, 8.0)])
+def test_users_who_cancel_do_not_get_the_others_refused(fixed_s, latest_s, share, seed):
+    """The model is slow, but never overloaded. Some cancel before the first of the others has been answered."""
+    world = World(0.001, batch=32, seed=seed, fixed_s=fixed_s)
+    for at in range(4 * 90):
+        cancels = world.random.random() < share
+        world.ask(at / 4, patience_s=world.random.uniform(0.5, latest_s) if cancels else TIMEOUT_S)
     assert world.run().refused == 0
 
 

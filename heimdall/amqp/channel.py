@@ -46,6 +46,8 @@ ABANDONED: Final = "an upload was abandoned"
 
 BLOCKED: Final = "RabbitMQ has a resource alarm: it is short of memory or disk space, and is blocking all publishers"
 _CUT_OFF: Final = "there is no resource alarm, so the broker's node may be overloaded, or cut off from its cluster"
+_UPLOAD_SHARE: Final = 0.9
+"""The link is given up before the caller's limit, so that the next call can go to another node."""
 _ASKING_S: Final = 1.0
 """Seconds that a job may be held up by a question about a queue."""
 _PIPELINED_BYTES: Final = 64 * 1024
@@ -149,20 +151,20 @@ class JobChannel:
         channel.close_callbacks.add(self._on_close)
 
     async def publish(
-        self, job: JobMessage, timeout: float, on_progress: OnProgress | None = None, *, allowance_s: float = 0.0
+        self, job: JobMessage, timeout: float, on_progress: OnProgress | None = None, *, limit_s: float = 0.0
     ) -> None:
         """Publish a job, and wait until the broker confirms it.
 
         Args:
             timeout: seconds without progress after which the link is given up. See `heimdall.amqp.confirms`.
             on_progress: called while a slow upload goes on.
-            allowance_s: up to how many seconds `timeout` is raised for a large job.
+            limit_s: the caller's own time limit. Within it, `timeout` is raised for a large job.
 
         Raises:
             PublishRefused: the broker rejected the job. If the error is retriable, the job may still have been queued.
             LinkLost: the connection broke or timed out. The job may have been queued.
         """
-        timeout = max(timeout, min(allowance_s, self._confirms.slowest_upload_s(len(job.body))))
+        timeout = max(timeout, min(_UPLOAD_SHARE * limit_s, self._confirms.slowest_upload_s(len(job.body))))
         try:
             async with self._confirms.awaited(len(job.body), timeout, on_progress):
                 with keeping_cancellation():

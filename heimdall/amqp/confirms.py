@@ -18,6 +18,10 @@ _CHECKS: Final = 4
 """A wait is checked every `_CHECK_S` seconds, and at least so many times before its limit."""
 _SLOWEST_BYTES_PER_S: Final = 50_000
 """The rate of the thinnest link that is allowed for if an upload's progress is hidden. It is 0.4 Mbit/s."""
+_TIMED_BYTES: Final = 200_000
+"""The confirm of a job of this size shows the link's rate. A smaller one may pass a traffic shaper in one burst."""
+_SLOWING: Final = 10
+"""A link is allowed to become this many times slower than it has been."""
 _IDLE_BYTES: Final = 2048
 """Up to so much unsent data may be only heartbeats and requests, so the jobs before it count as sent."""
 _MOVING_S: Final = 5.0
@@ -67,6 +71,7 @@ class Confirms:
         self._unconfirmed_bytes = 0
         self._confirmed_bytes = 0.0
         """The exponentially decaying sum of the confirmed jobs' sizes, as of the last confirm."""
+        self._slowest_bytes_per_s: float = _SLOWEST_BYTES_PER_S
 
     @asynccontextmanager
     async def awaited(self, size: int, limit_s: float, on_progress: OnProgress | None = None) -> AsyncIterator[None]:
@@ -91,11 +96,17 @@ class Confirms:
                     wait.timer = None  # It refers to the wait, and so to the task and its job.
         self._confirmed_bytes = self._recently_confirmed_bytes() + size
         self._last_confirm = wait.number, self._loop.time()
+        if size >= _TIMED_BYTES and (took_s := self._loop.time() - wait.began_at) > 0:
+            self._slowest_bytes_per_s = max(self._slowest_bytes_per_s, size / took_s / _SLOWING)
 
     def slowest_upload_s(self, size: int) -> float:
-        """Return how long a job of `size` bytes, or the oldest job ahead of it, could need on the thinnest link."""
+        """Return how long the upload of a job of `size` bytes, or of the oldest job ahead of it, could take.
+
+        A proxy can buffer megabytes, so that a job seems to be sent although it is still on its way. That looks just
+        like a node that is cut off from its cluster, unless the link has already proved to be fast.
+        """
         oldest = next(iter(self._waits.values()), None)
-        return max(size, oldest.size if oldest else 0) / _SLOWEST_BYTES_PER_S
+        return max(size, oldest.size if oldest else 0) / self._slowest_bytes_per_s
 
     def give_up(self) -> None:
         """Let all waits time out now."""

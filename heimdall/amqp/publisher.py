@@ -142,8 +142,7 @@ class Sender:
     async def _attempt(self, job: JobMessage, on_progress: OnProgress) -> JobChannel:
         link = await self._connection.linked()
         await self._connection.routing_check.before_publishing(link)
-        allowance_s = self._connection.upload_allowance_s(self._patience_s)
-        await link.publish(job, min(CONFIRM_TIMEOUT_S, self._patience_s), on_progress, allowance_s=allowance_s)
+        await link.publish(job, min(CONFIRM_TIMEOUT_S, self._patience_s), on_progress, limit_s=self._patience_s)
         return link
 
     async def _run(self, job: JobMessage, confirmed: Callable[[], None]) -> None:

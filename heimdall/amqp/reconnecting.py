@@ -28,8 +28,6 @@ logger = logging.getLogger(__name__)
 
 _ELECTION_S: Final = 30.0
 """Seconds after losing a broker node during which its queues may still be electing new leaders."""
-_UPLOAD_SHARE: Final = 0.9
-"""The link is given up before the caller's limit, so that a load balancer can send the next call to another node."""
 
 
 class FirstConnection(float):
@@ -80,14 +78,6 @@ class Connection:
         During an election, the broker may reject (nack) jobs.
         """
         return time.monotonic() < self._lost_at + _ELECTION_S
-
-    def upload_allowance_s(self, limit_s: float) -> float:
-        """Return how much of a caller's time limit an upload may take without showing progress.
-
-        A proxy can buffer megabytes, so that a job seems to be sent although it is still on its way. That looks just
-        like a node that is cut off from its cluster, so it is only allowed for if there is no other node to move to.
-        """
-        return _UPLOAD_SHARE * limit_s if len(self._nodes.urls) == 1 else 0.0
 
     def is_worth_retrying(self, error: BrokerUnreachable) -> bool:
         """Return whether a call that still has time should call `linked` again after this error."""

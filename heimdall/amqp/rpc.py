@@ -59,7 +59,8 @@ class _Call:
     """Factor by which `attempt_timeout` grows after each attempt without a reply."""
     is_budgeted: bool = True
     """Whether its repeats need the retry budget. Those that the caller has asked for with `attempt_timeout` do not."""
-    upload_allowance_s: float = 0.0
+    limit_s: float = 0.0
+    """The caller's own limit on one attempt."""
     reply: asyncio.Future[RawReply] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
     began_at: float = field(default_factory=time.monotonic)
     publishes: int = 0
@@ -113,7 +114,7 @@ class RpcClient:
             call = _Call(job, attempt_timeout or _FIRST_ATTEMPT * timeout, is_budgeted=not attempt_timeout)
         else:
             call = _Call(job, _UNLIMITED_ATTEMPT_S, backoff=2)
-        call.upload_allowance_s = connection.upload_allowance_s(attempt_timeout or timeout)
+        call.limit_s = attempt_timeout or timeout
         self._waiting[job.correlation_id] = call
         try:
             async with asyncio.timeout(timeout):
@@ -198,7 +199,7 @@ async def _publish(link: JobChannel, call: _Call, *, is_failing_over: bool) -> N
     call.publishes += 1
     call.unconfirmed_on = link
     try:
-        await link.publish(call.job, max(call.attempt_timeout, _MIN_CONFIRM_S), allowance_s=call.upload_allowance_s)
+        await link.publish(call.job, max(call.attempt_timeout, _MIN_CONFIRM_S), limit_s=call.limit_s)
         call.confirmed, call.unconfirmed_on = True, None
         call.trouble = (
             "the job is waiting in the queue, or no worker is running. Check with `heimdall top`, or allow more time"

@@ -301,7 +301,6 @@ async def test_job_that_the_broker_always_rejects_raises_publish_refused(timeout
     """
     publish = AsyncMock(side_effect=DeliveryError(None, None))  # type: ignore[arg-type]
     connection, sent = SimpleNamespace(linked=AsyncMock(return_value=link(publish)), is_failing_over=False), job()
-    connection.upload_allowance_s = lambda _: 0.0
     with pytest.raises(PublishRefused, match="the queue is full"):
         await RpcClient().ask(connection, sent, timeout=timeout)  # type: ignore[arg-type]
     assert publish.call_count in attempts

@@ -1,11 +1,11 @@
 """How long a job may wait for its confirm, and how many jobs are sent again."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
 from heimdall.amqp.confirms import Confirms
-from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.retry_budget import RetryBudget
 
 LIMIT_S = 0.02
@@ -48,10 +48,18 @@ async def test_size_does_not_extend_a_wait():
         await waiting(Confirms(int), asyncio.Event(), size=1 << 32)
 
 
-@pytest.mark.parametrize(("url", "allowance_s"), [("amqp://a", 9), ("amqp://a amqp://b", 0)])
-def test_hidden_upload_is_allowed_for_only_within_the_callers_limit_and_without_another_node(url, allowance_s):
-    """With another node, leaving one that confirms nothing matters more."""
-    assert Connection(url, 1, print).upload_allowance_s(10) == allowance_s
+@pytest.mark.parametrize(
+    ("size", "took_s", "slowest_s"),
+    [(1_000_000, 0.1, 1), (1_000_000, 15, 20), (10_000, 0.001, 20)],
+    ids=["fast link", "thin link", "small job"],
+)
+async def test_hidden_upload_is_allowed_for_until_the_link_has_proved_fast(monkeypatch, size, took_s, slowest_s):
+    """After that, a missing confirm means a node that is cut off, which the client must leave in time."""
+    confirms, loop = Confirms(int), asyncio.get_running_loop()
+    confirms._loop = clock = SimpleNamespace(time=lambda: 0.0, call_later=loop.call_later)
+    async with confirms.awaited(size, 3600):
+        monkeypatch.setattr(clock, "time", lambda: took_s)
+    assert confirms.slowest_upload_s(1_000_000) == pytest.approx(slowest_s)
 
 
 def test_repeats_alone_are_not_taken_for_overload():

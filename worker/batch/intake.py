@@ -126,8 +126,9 @@ class Intake:
         expired = [ticket for ticket in batch.tickets if ticket.deadline < batch.started]
         if batch.is_urgent:
             self._metrics.shed.inc(sum(ticket.arrival <= ticket.deadline for ticket in expired))
-        if batch.started > self._batcher.idle_at + _BUSY_S:
-            self._metrics.lately_given_up.add(len(expired))
+        busy_since = self._batcher.idle_at
+        if batch.started > busy_since + _BUSY_S:  # More workers would not have saved jobs that expired in an outage.
+            self._metrics.lately_given_up.add(sum(ticket.deadline > busy_since for ticket in expired))
 
 
 def ticket_of(delivery: Delivery) -> Ticket[Delivery]:

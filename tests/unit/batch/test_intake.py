@@ -146,32 +146,36 @@ async def test_downloaded_data_is_freed_when_its_job_is_run_requeued_or_lost(des
     assert (desk.intake.waiting, desk.claims._budget.used) == (0, 0)
 
 
-@pytest.mark.parametrize("priority", [0, 9], ids=["normal", "urgent"])
-@pytest.mark.parametrize(("busy_s", "given_up"), [(0.0, 6), (3600.0, None)], ids=["busy", "lately idle"])
-async def test_expired_jobs_show_an_overload_only_at_a_busy_worker(monkeypatch, priority, busy_s, given_up):
-    """That includes jobs that have expired in the queue. More workers would not help one that has time to spare."""
-    monkeypatch.setattr(intake, "_BUSY_S", busy_s)
-    desk = Desk()
+async def run_after(desk, monkeypatch, waited_s, jobs):
+    """Let jobs arrive at an idle worker, and run them `waited_s` later. Each has a priority and the time left then."""
+    now_s, monotonic_s = time.time(), time.monotonic()
+    with monkeypatch.context() as clocks:
+        clocks.setattr(time, "time", lambda: now_s - waited_s)
+        clocks.setattr(time, "monotonic", lambda: monotonic_s - waited_s)
+        for number, (priority, left_s) in enumerate(jobs):
+            desk.take(f"job-{number}", priority=priority, headers={"deadline_ms": int(1000 * (now_s + left_s))})
     running = asyncio.create_task(desk.intake.run())
-    for number in range(6):
-        desk.take(f"late-{number}", priority=priority, headers={"deadline_ms": 1})
-    desk.take("in time", priority=priority)
     await desk.intake.drain()
     running.cancel()
+    assert len(desk.ran) == len(jobs)
+
+
+@pytest.mark.parametrize("priority", [0, 9], ids=["normal", "urgent"])
+@pytest.mark.parametrize(
+    ("busy_s", "left_s", "given_up"),
+    [(2.0, -30, 6), (3600.0, -30, None), (2.0, -90, None)],
+    ids=["busy", "lately idle", "expired in an outage"],
+)
+async def test_expired_jobs_show_an_overload_only_at_a_busy_worker(monkeypatch, priority, busy_s, left_s, given_up):
+    """More workers would not help one that has time to spare, or that was not there when the jobs expired."""
+    monkeypatch.setattr(intake, "_BUSY_S", busy_s)
+    desk = Desk()
+    await run_after(desk, monkeypatch, 60, [(priority, left_s)] * 6 + [(priority, 3600)])
     overload = desk.metrics.lately_given_up.overload()
     assert (overload and overload.given_up) == given_up
 
 
 async def test_only_urgent_jobs_that_expired_in_the_worker_count_as_shed(desk, monkeypatch):
     """A job that had expired before it arrived may come from a publisher with a wrong clock."""
-    now_s, monotonic_s = time.time(), time.monotonic()
-    with monkeypatch.context() as clocks:  # The jobs arrive a minute before the batcher starts.
-        clocks.setattr(time, "time", lambda: now_s - 60)
-        clocks.setattr(time, "monotonic", lambda: monotonic_s - 60)
-        for name, priority, left_s in [("shed", 9, -30), ("old", 9, -90), ("normal", 0, -30), ("timely", 9, 3600)]:
-            desk.take(name, priority=priority, headers={"deadline_ms": int(1000 * (now_s + left_s))})
-    running = asyncio.create_task(desk.intake.run())
-    await desk.intake.drain()
-    running.cancel()
+    await run_after(desk, monkeypatch, 60, [(9, -30), (9, -90), (0, -30), (9, 3600)])
     assert desk.value("heimdall_shed_jobs_total") == 1
-    assert sorted(desk.ran) == ["normal", "old", "shed", "timely"]

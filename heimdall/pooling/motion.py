@@ -34,6 +34,8 @@ _MAY_BE_MOVING, _KEEPS_MOVING = 1.0, 5.0
 """Evidence above which a packet is located alone, which costs little, and above which the user is told."""
 _MOST_EVIDENCE: Final = 9.0
 """Limit on the evidence. From there, pooling resumes about 40 packets after a source has come to rest."""
+_ONE_TO_SPARE: Final = 5
+"""With so many receivers, the largest departure is ignored. A blocked path changes one timestamp, motion several."""
 _LARGEST_SIGMAS: Final = 4.0
 """Limit on a timestamp's departure, so that an outlier does not decide the direction."""
 
@@ -143,6 +145,8 @@ class Wandering:
         earlier = {name: self._departures[name] for name in self._anchors[0].ids if name in self._departures}
         self._departures = earlier | departures
         pairs = np.array([(earlier[name], later) for name, later in departures.items() if name in earlier])
+        if len(pairs) >= _ONE_TO_SPARE:
+            pairs = np.delete(pairs, pairs.prod(axis=1).argmax(), axis=0)
         if (freedom := len(pairs) - 1) < 1:
             return -_ALLOWANCE
         scale = math.sqrt(max(self._noise, 1.0))

@@ -230,6 +230,16 @@ def test_source_that_stays_nearby_is_not_pooled_again_after_each_move(path):
     assert set(counts[30:]) == {1}
 
 
+def test_source_at_rest_stays_pooled_while_one_path_is_blocked():
+    """One gateway is late by 200 m for 40 packets."""
+    rng, pool, counts = np.random.default_rng(3), heimdall.Pool(), []
+    for number in range(90):
+        times = noisy(heard(number), rng)
+        times["g2"] += 670 * (20 <= number < 60)
+        counts.append(add_to(pool, "meter", job(times)).packets)
+    assert np.mean(np.greater(counts, 1)) > 0.9
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("true_ns", [50, 100])
 def test_source_at_rest_stays_pooled_even_if_its_sigma_is_understated(true_ns):

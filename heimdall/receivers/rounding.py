@@ -108,6 +108,8 @@ def start_steps_ns(starts_ns: Mapping[str, Collection[int]], rates_hz: Collectio
     ticks_s = [1 / rate for rate in rates_hz if _fit(every_s, rate, 1 / NANOSECONDS)]
     tick_s = max((each_s for each_s in ticks_s if last_digit_s < max(each_s, _MICROSECOND)), default=0.0)
     shared_s = tick_s or _step(every_s, last_digit_s, _COARSEST_S)
+    if shared_s < _MICROSECOND and not _is_last_place(shared_s):  # Ticks of a faster clock, as before decimation.
+        tick_s = shared_s
     steps_s = {name: _step(own_s, shared_s, _COARSEST_S) for name, own_s in fractions_s.items()}
     return {name: NANOSECONDS * step_s for name, step_s in steps_s.items() if step_s > tick_s}
 
@@ -181,6 +183,11 @@ def _fit(values: Collection[float], divisors: ArrayLike, digit: float) -> NDArra
     """Return for each divisor whether all values are multiples of its inverse, to within half of their last digit."""
     parts = np.multiply.outer(list(values), divisors)
     return np.asarray((np.abs(parts - parts.round()) <= np.multiply(divisors, _HALF * digit)).all(axis=0))
+
+
+def _is_last_place(step: float) -> bool:
+    """Return whether a step is the last place of a decimal or binary fraction."""
+    return any(math.isclose(base ** round(math.log(step, base)), step) for base in (2, 10))
 
 
 def _last_digit(values: frozenset[float]) -> float:

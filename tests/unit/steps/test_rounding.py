@@ -86,6 +86,9 @@ STARTS_NS = np.random.default_rng(0).uniform(0.25e9, 0.2502e9, (3, 4))
         ([STARTS_NS[0].round(-3), *STARTS_NS[1:].round(-2)], 10e6, [1000, 1, 1]),
         (np.array([[12], [35], [100]]) / 2.4e6 * 1e9, 2.4e6, [1] * 3),
         (np.array([[12], [35], [100]]) / 250e3 * 1e9, 250e3, [1] * 3),
+        ((STARTS_NS * 2.048e-3).round() / 2.048e-3, 512e3, [1] * 3),
+        ([STARTS_NS[0].round(-4), *(STARTS_NS[1:] * 3.2e-3).round() / 3.2e-3], 800e3, [10_000, 1, 1]),
+        (STARTS_NS.round(-2), 2.4e6, [100] * 3),
     ],
     ids=[
         "microseconds",
@@ -98,6 +101,9 @@ STARTS_NS = np.random.default_rng(0).uniform(0.25e9, 0.2502e9, (3, 4))
         "one recorder among ticks",
         "ticks",
         "round ticks",
+        "ticks before decimation",
+        "one recorder among those",
+        "seven decimals",
     ],
 )
 def test_step_of_start_times_is_found_unless_chance_or_ticks_explain_it(starts_ns, rate_hz, expected_ns):

@@ -8,7 +8,7 @@ from aio_pika.abc import AbstractConnection
 
 from heimdall.amqp.watched import WatchedConnection
 from heimdall.errors import BrokerUnreachable
-from heimdall.support.tasks import cancel_all
+from heimdall.support.tasks import cancel_all, first_of
 
 Value = TypeVar("Value")
 ALARM_CURE: Final = "free memory or disk space on the broker; `rabbitmq-diagnostics alarms` shows which node is short"
@@ -41,3 +41,10 @@ class AlarmWatch:
         finally:
             await cancel_all({work}, _CANCEL_AGAIN_S)
         raise ResourceAlarm(f"RabbitMQ has a resource alarm ({self._alarm.result()}), and blocks all publishers")
+
+
+async def until_unblocked(connection: AbstractConnection) -> None:
+    """Wait until the alarm that has blocked a connection is over, or the connection is lost."""
+    if connection.transport is not None:
+        library = connection.transport.connection
+        await first_of(library.ready(), asyncio.wait([library.closing]))

@@ -1,5 +1,9 @@
 """The operator's tools during a resource alarm of RabbitMQ, which blocks every connection that publishes."""
 
+import asyncio
+import sys
+from contextlib import suppress
+
 import aio_pika
 import pytest
 
@@ -7,6 +11,7 @@ from heimdall.amqp.alarm import ResourceAlarm
 from heimdall.amqp.channel import check_url
 from heimdall.amqp.control import connect
 from heimdall.doctor.finding import State
+from tests.support.waiting import until
 from worker.commands.doctor.broker import examine_broker
 from worker.commands.top.sources import Sources
 from worker.config import Settings
@@ -37,3 +42,25 @@ async def test_top_names_the_alarm(url):
     async with await connect(url) as connection:
         with pytest.raises(ResourceAlarm, match="low on disk"):
             await Sources(connection, check_url(url), "heimdall.inference", None, []).look()
+
+
+async def test_live_top_names_an_alarm_and_goes_on_after_it(tmp_path):
+    """A program that reads its lines must not lose it because of an alarm that passes."""
+    lines, messages = tmp_path / "lines", tmp_path / "messages"
+    with rabbitmq() as broker, lines.open("w") as out, messages.open("w") as errors:
+        async with await aio_pika.connect(broker.url) as other:
+            await (await other.channel()).declare_exchange("heimdall.control", "topic")
+        command = [sys.executable, "-m", "heimdall.cli", "top", "--json", "--interval=0.2", "--url", broker.url]
+        top = await asyncio.create_subprocess_exec(*command, stdout=out, stderr=errors)
+        try:
+            await until(lines.read_text)
+            await asyncio.to_thread(broker.ctl, "set_disk_free_limit", "100000GB")
+            await until(lambda: "resource alarm (low on disk)" in messages.read_text())
+            before = lines.read_text()
+            await asyncio.to_thread(broker.ctl, "set_disk_free_limit", "1MB")
+            await until(lambda: top.returncode is not None or lines.read_text() != before)
+            assert top.returncode is None
+        finally:
+            with suppress(ProcessLookupError):
+                top.kill()
+            await top.wait()

@@ -7,10 +7,11 @@ import orjson
 import typer
 from rich.live import Live
 
+from heimdall.amqp.alarm import ResourceAlarm, until_unblocked
 from heimdall.amqp.channel import check_url
 from heimdall.amqp.control import connect
 from heimdall.commands.common.exits import ExitCode, error_exit
-from heimdall.commands.common.messages import silence_amqp, stdout
+from heimdall.commands.common.messages import silence_amqp, stderr, stdout
 from heimdall.commands.common.parameters import DEFAULT_URL, Url, check_http, option
 from heimdall.errors import BrokerUnreachable, CaptureError
 from worker.commands.top.sources import Sources, View
@@ -81,20 +82,24 @@ def top(  # noqa: PLR0913 - a command's options
 async def _watch(  # noqa: PLR0913 - a command's options
     url: str, queue: str, management_url: str | None, workers: list[str], interval: float, *, once: bool, json: bool
 ) -> bool:
-    """Refresh the display until interrupted.
+    """Refresh the display until interrupted. A resource alarm pauses it.
 
     If `once` is set, print a single snapshot and return whether all data sources replied.
     """
-    async with await connect(url) as connection:
-        sources = Sources(connection, check_url(url), queue, management_url, workers)
-        await sources.take_baseline()
-        if once:
-            await asyncio.sleep(interval)
-            view = await sources.look()
-            _print(view, json=json)
-            return bool(view.workers) and not view.problems
-        await _follow(sources, interval, json=json)
-    return True
+    while True:
+        async with await connect(url) as connection:
+            sources = Sources(connection, check_url(url), queue, management_url, workers)
+            await sources.take_baseline()
+            if once:
+                await asyncio.sleep(interval)
+                view = await sources.look()
+                _print(view, json=json)
+                return bool(view.workers) and not view.problems
+            try:
+                await _follow(sources, interval, json=json)
+            except ResourceAlarm as alarm:
+                stderr(soft_wrap=True).print(f"{alarm}; waiting until the alarm is over", markup=False)
+                await until_unblocked(connection)
 
 
 async def _follow(sources: Sources, interval: float, *, json: bool) -> None:

@@ -56,8 +56,11 @@ _WARN_EVERY_S: Final = 60.0
 _REFUSAL: Final = b"HTTP/1.1 %d %s\r\n%s\r\n%s"
 _OTHER_FILES: Final = 64
 """Open files that are left for the broker, Redis and uploads."""
-_QUEUED_SHARE: Final = 8
-"""If files are short, this fraction of them is for queued connections, without which no idle one is evicted."""
+_SPARE_SHARE: Final = 8
+"""If files are short, at most this fraction of them is left for other uses.
+
+As many are for queued connections, without which no idle one is evicted.
+"""
 
 
 class Connections:
@@ -86,8 +89,8 @@ class Connections:
         """
         needed = 2 * self.limits.connections + _OTHER_FILES
         if (granted := _raise_file_limit(needed)) < needed:
-            room = max(_QUEUED_SHARE, granted - _OTHER_FILES)
-            self._most_served = min(self.limits.connections, room - room // _QUEUED_SHARE)
+            room = granted - min(_OTHER_FILES, granted // _SPARE_SHARE)
+            self._most_served = min(self.limits.connections, room - room // _SPARE_SHARE)
             self._most_queued = room - self._most_served
             if self._most_served < self.limits.connections:
                 logger.warning(

@@ -180,20 +180,20 @@ async def test_allowed_page_can_read_status_408(origin: str, *, is_allowed: bool
 
 
 @pytest.mark.parametrize(
-    ("hard", "most_open", "warns"), [(1024, 960, True), (5000, 4936, False), (1 << 20, 8000, False)]
+    ("hard", "most_open", "warns"), [(256, 224, True), (1024, 960, True), (5000, 4936, False), (1 << 20, 8000, False)]
 )
 async def test_connections_stay_below_the_limit_on_open_files(
     hard: int, most_open: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, *, warns: bool
 ) -> None:
     """The soft limit is raised first. Some connections can always queue, so that idle ones make room."""
-    limits = [(1024, hard)]
+    limits = [(min(1024, hard), hard)]
     monkeypatch.setattr("resource.getrlimit", lambda _: limits[-1])
     monkeypatch.setattr("resource.setrlimit", lambda _, new: limits.append(new))
     connections = Connections(GatewayLimits(), GatewayMetrics())
     connections.claim_files()
     assert limits[-1] == (hard, hard)
     assert connections._most_served + connections._most_queued == most_open
-    assert connections._most_queued > 100
+    assert connections._most_queued >= most_open // 8
     assert ("ulimit" in caplog.text) is warns
 
 

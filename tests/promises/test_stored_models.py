@@ -17,7 +17,7 @@ from tests.promises.test_stored import RELEASED, assert_holds, every
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.errors import Unavailable
 from worker.rollout.model_cache import ModelCache, kept_view
-from worker.rollout.plan import is_change_expected, plan_rollout, rollback_of, weight_of
+from worker.rollout.plan import is_change_expected, plan_rollout, rollback_of, trial_started_ms, weight_of
 from worker.rollout.registry import Registry
 from worker.rollout.registry.fingerprint import LastView
 from worker.rollout.trial import Trial
@@ -100,6 +100,13 @@ def test_evidence_against_a_canary_is_read_without_loss(name):
 def test_record_of_a_trial_is_read_and_rewritten_without_loss(file):
     """An upgraded worker rewrites the whole record, so it must keep all that the old workers stored in it."""
     assert_holds(json.loads(Trial.read(file.read_bytes()).dump()), json.loads(file.read_bytes()))
+
+
+def test_start_of_a_trial_is_read_alike_from_its_tag_and_its_record():
+    """If they differed, an upgraded worker would discard the record, or keep it after the trial is started again."""
+    tags = json.loads((RELEASED / "825a701/trial-key.json").read_bytes())["canary"]["tags"]
+    trial = Trial.read((RELEASED / "825a701/trial.json").read_bytes())
+    assert trial_started_ms(tags) == trial.additions.started_ms == int(tags["heimdall.trial_started.v1"])
 
 
 @every("*/training-set.npz")

@@ -63,23 +63,38 @@ async def test_processes_share_one_record_which_outlives_them_and_a_new_version_
     assert figures["contradiction_rate"] > 0
 
 
-async def test_record_that_a_release_has_stored_is_found_and_keeps_its_figures(connection, admin, rollout):
-    """The expected figures are those that `model list` of 0.8.0 printed for this record."""
-    stored = orjson.loads((RELEASED / "b609ba7/trial-key.json").read_bytes())
-    await admin.set(stored["key"], (RELEASED / "b609ba7/trial.json").read_bytes())
-    versions = [
-        replace(version, digest=released["digest"], record=replace(version.record, name=stored["name"], **released))
-        for version, released in zip(rollout.versions, (stored["production"], stored["canary"]), strict=True)
-    ]
-    figures = await Process(connection, Rollout(*versions, 50)).sees()
-    printed = {
+PRINTED = {
+    "b609ba7": {
         "compared_count": 19,
         "distance_p50_m": 11.5,
         "distance_p90_m": 27.0,
         "compute_ratio": 1.76,
         "beacon_error_ratio": 1.17,
         "beacon_places": 12,
-    }
+    },
+    "825a701": {
+        "compared_count": 432,
+        "distance_p50_m": 13.489,
+        "distance_p90_m": 22.201,
+        "width_ratio_p50": 1.137,
+        "compute_ratio": 1.157,
+    },
+}
+"""The figures that each release's `model list` printed for its record. The second has more samples than it keeps."""
+
+
+@pytest.mark.parametrize(("release", "printed"), PRINTED.items(), ids=PRINTED)
+async def test_record_that_a_release_has_stored_is_found_and_keeps_its_figures(
+    connection, admin, rollout, release, printed
+):
+    """The versions have the identities and the tags that they had in that release's registry."""
+    stored = orjson.loads((RELEASED / release / "trial-key.json").read_bytes())
+    await admin.set(stored["key"], (RELEASED / release / "trial.json").read_bytes())
+    versions = [
+        replace(version, digest=released["digest"], record=replace(version.record, name=stored["name"], **released))
+        for version, released in zip(rollout.versions, (stored["production"], stored["canary"]), strict=True)
+    ]
+    figures = await Process(connection, Rollout(*versions, 50)).sees()
     assert {name: figures[name] for name in printed} == pytest.approx(printed, rel=0.005)
 
 

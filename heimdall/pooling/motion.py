@@ -35,7 +35,8 @@ _MAY_BE_MOVING, _KEEPS_MOVING = 1.0, 5.0
 _MOST_EVIDENCE: Final = 9.0
 """Limit on the evidence. From there, pooling resumes about 40 packets after a source has come to rest."""
 _ONE_TO_SPARE: Final = 5
-"""With so many receivers, the largest departure is ignored. A blocked path changes one timestamp, motion several."""
+_STANDS_ALONE: Final = 3.0
+"""With so many receivers, a departure of this multiple of all others is ignored. Motion changes several timestamps."""
 _LARGEST_SIGMAS: Final = 4.0
 """Limit on a timestamp's departure, so that an outlier does not decide the direction."""
 
@@ -145,8 +146,7 @@ class Wandering:
         earlier = {name: self._departures[name] for name in self._anchors[0].ids if name in self._departures}
         self._departures = earlier | departures
         pairs = np.array([(earlier[name], later) for name, later in departures.items() if name in earlier])
-        if len(pairs) >= _ONE_TO_SPARE:
-            pairs = np.delete(pairs, pairs.prod(axis=1).argmax(), axis=0)
+        pairs = _without_lone_departure(pairs)
         if (freedom := len(pairs) - 1) < 1:
             return -_ALLOWANCE
         scale = math.sqrt(max(self._noise, 1.0))
@@ -156,6 +156,15 @@ class Wandering:
         self._noise += (np.square(scale * (second - first)).sum() / (2 * freedom) - self._noise) / self._window
         size = max(math.sqrt((first @ first) * (second @ second)), _FULL_SQUARE * freedom)
         return (float(first @ second) / size - _ALLOWANCE) * math.sqrt(freedom)
+
+
+def _without_lone_departure(pairs: Floats) -> Floats:
+    """Leave out a receiver whose two departures dwarf the others', as they do while its path is blocked."""
+    if len(pairs) < _ONE_TO_SPARE:
+        return pairs
+    sizes = np.abs(pairs.sum(axis=1))
+    second, largest = np.sort(sizes)[-2:]
+    return pairs[sizes < largest] if largest > _STANDS_ALONE * second else pairs
 
 
 def _departures(anchor: PooledTimes, packet: Packet) -> dict[str, float]:

@@ -131,13 +131,13 @@ class _Caller:
     def patience_s(self, asker: Asker, now: float) -> float:
         """Return how long a request really waits."""
         hang_ups = self.hang_ups.get(asker)
-        if hang_ups is None:
+        if hang_ups is None or (patience_s := hang_ups.patience_s(now)) >= asker.timeout_s:
             return asker.timeout_s
         sent_before = now - hang_ups.outwaited_s
         old = [job for job in islice(self.jobs.values(), _OLDEST) if job.asker == asker and job.sent_at < sent_before]
         if sum(_PATIENT_VOTES if job.is_awaited else -1 for job in old) > 0:
             return asker.timeout_s
-        return min(asker.timeout_s, hang_ups.patience_s(now))
+        return patience_s
 
     def forget(self, sent_before: float) -> None:
         while self.oldest_sent_at < sent_before and not next(iter(self.jobs.values())).is_awaited:

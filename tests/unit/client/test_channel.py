@@ -4,11 +4,12 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from threading import Thread
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import numpy as np
 import pytest
@@ -378,3 +379,12 @@ async def test_closing_ends_the_publishes_that_the_library_leaves_waiting() -> N
     await asyncio.sleep(0)
     await asyncio.gather(stuck.close(), stuck.close())
     assert [(type(error), str(error)) for error in await publishes] == [(LinkLost, "closed")] * 3
+
+
+@pytest.mark.parametrize(("limit_s", "expected_s"), [(10, 9), (60, 20), (0, 6)])
+async def test_hidden_upload_is_allowed_for_only_within_the_callers_limit(limit_s: float, expected_s: float) -> None:
+    """On the thinnest link, this job needs 20 s."""
+    channel = link(AsyncMock())
+    with patch.object(channel._confirms, "awaited", wraps=channel._confirms.awaited) as awaited:
+        await channel.publish(replace(job(), body=bytes(1_000_000)), 6, limit_s=limit_s)
+    awaited.assert_called_once_with(1_000_000, expected_s, None)

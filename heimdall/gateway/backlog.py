@@ -133,6 +133,8 @@ class _Caller:
         hang_ups = self.hang_ups.get(asker)
         if hang_ups is None or (patience_s := hang_ups.patience_s(now)) >= asker.timeout_s:
             return asker.timeout_s
+        if not any(job.is_awaited and job.asker == asker for job in reversed(self.jobs.values())):
+            return asker.timeout_s  # Only a request that is admitted can show that the hang-ups have ended.
         sent_before = now - hang_ups.outwaited_s
         old = [job for job in islice(self.jobs.values(), _OLDEST) if job.asker == asker and job.sent_at < sent_before]
         if sum(_PATIENT_VOTES if job.is_awaited else -1 for job in old) > 0:

@@ -208,6 +208,20 @@ def test_users_who_cancel_do_not_get_the_others_refused(fixed_s, latest_s, share
     assert world.run().refused == 0
 
 
+@pytest.mark.parametrize("cancels", [3, 4, 12])
+def test_program_that_has_stopped_hanging_up_is_soon_admitted_again(cancels):
+    """Others keep the wait at 6 s. Refused requests cannot show their patience, so some must get in."""
+    world = World(0.1)
+    for _ in range(60):
+        world.keep_asking(90, agent="batch")
+    for at in range(cancels):
+        world.ask(10 + at, patience_s=2.0)
+    patient = [world.ask(12 + cancels + at) for at in range(50)]
+    world.run()
+    assert not patient[0].is_refused
+    assert not any(request.is_refused for request in patient[12:])
+
+
 @pytest.mark.parametrize("apart", [{"timeout_s": 20.0}, {"agent": "other"}])
 def test_hang_ups_say_nothing_about_the_callers_other_programs(apart):
     """The worker pauses twice, so that the patient program's answers prove nothing meanwhile."""

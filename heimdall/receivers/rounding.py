@@ -108,7 +108,7 @@ def start_steps_ns(starts_ns: Mapping[str, Collection[int]], rates_hz: Collectio
     ticks_s = [1 / rate for rate in rates_hz if _fit(every_s, rate, 1 / NANOSECONDS)]
     tick_s = max((each_s for each_s in ticks_s if last_digit_s < max(each_s, _MICROSECOND)), default=0.0)
     shared_s = tick_s or _step(every_s, last_digit_s, _COARSEST_S)
-    if shared_s < _MICROSECOND and not _is_last_place(shared_s):  # Ticks of a faster clock, as before decimation.
+    if shared_s < _MICROSECOND and _is_tick_before_decimation(shared_s, rates_hz):
         tick_s = shared_s
     steps_s = {name: _step(own_s, shared_s, _COARSEST_S) for name, own_s in fractions_s.items()}
     return {name: NANOSECONDS * step_s for name, step_s in steps_s.items() if step_s > tick_s}
@@ -183,6 +183,12 @@ def _fit(values: Collection[float], divisors: ArrayLike, digit: float) -> NDArra
     """Return for each divisor whether all values are multiples of its inverse, to within half of their last digit."""
     parts = np.multiply.outer(list(values), divisors)
     return np.asarray((np.abs(parts - parts.round()) <= np.multiply(divisors, _HALF * digit)).all(axis=0))
+
+
+def _is_tick_before_decimation(step_s: float, rates_hz: Collection[float]) -> bool:
+    """Return whether a sample lasts a whole number of steps, which no number format explains."""
+    steps = [1 / (rate * step_s) for rate in rates_hz]
+    return any(math.isclose(each, round(each)) for each in steps) and not _is_last_place(step_s)
 
 
 def _is_last_place(step: float) -> bool:

@@ -89,6 +89,8 @@ STARTS_NS = np.random.default_rng(0).uniform(0.25e9, 0.2502e9, (3, 4))
         ((STARTS_NS * 2.048e-3).round() / 2.048e-3, 512e3, [1] * 3),
         ([STARTS_NS[0].round(-4), *(STARTS_NS[1:] * 3.2e-3).round() / 3.2e-3], 800e3, [10_000, 1, 1]),
         (STARTS_NS.round(-2), 2.4e6, [100] * 3),
+        ((STARTS_NS / 500).round() * 500, 2.4e6, [500] * 3),
+        ((STARTS_NS / 250).round() * 250, 1.92e6, [250] * 3),
     ],
     ids=[
         "microseconds",
@@ -104,6 +106,8 @@ STARTS_NS = np.random.default_rng(0).uniform(0.25e9, 0.2502e9, (3, 4))
         "ticks before decimation",
         "one recorder among those",
         "seven decimals",
+        "slower than the sample clock",
+        "no multiple of the sample clock",
     ],
 )
 def test_step_of_start_times_is_found_unless_chance_or_ticks_explain_it(starts_ns, rate_hz, expected_ns):

@@ -104,8 +104,8 @@ def test_record_of_a_trial_is_read_and_rewritten_without_loss(file):
 
 def test_start_of_a_trial_is_read_alike_from_its_tag_and_its_record():
     """If they differed, an upgraded worker would discard the record, or keep it after the trial is started again."""
-    tags = json.loads((RELEASED / "825a701/trial-key.json").read_bytes())["canary"]["tags"]
-    trial = Trial.read((RELEASED / "825a701/trial.json").read_bytes())
+    tags = json.loads((RELEASED / "c1c69f7/trial-key.json").read_bytes())["canary"]["tags"]
+    trial = Trial.read((RELEASED / "c1c69f7/trial.json").read_bytes())
     assert trial_started_ms(tags) == trial.additions.started_ms == int(tags["heimdall.trial_started.v1"])
 
 

@@ -72,7 +72,7 @@ PRINTED = {
         "beacon_error_ratio": 1.17,
         "beacon_places": 12,
     },
-    "825a701": {
+    "c1c69f7": {
         "compared_count": 432,
         "distance_p50_m": 13.489,
         "distance_p90_m": 22.201,

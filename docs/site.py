@@ -4,6 +4,7 @@ Pages link to each other and to files of the project by their paths in the repos
 with the same layout, with two generated pages: the commands and the Python API.
 """
 
+import json
 import os
 import re
 import shutil
@@ -22,24 +23,39 @@ from heimdall.cli import app
 from heimdall.commands.common.loading import LazyCommands
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-SOURCE: Final = ROOT / "out/docs/source"
-"""The folder from which the site is built. It must match `docs_dir` in mkdocs.yml."""
 _LINK: Final = re.compile(r"\]\((?!https?:|mailto:)([^)#\s]+)")
 
 
-def main() -> int:
-    """Build the site in out/docs/site. Returns MkDocs' exit code; warnings are errors."""
-    shutil.rmtree(SOURCE, ignore_errors=True)
+def main(folder: Path = ROOT / "out/docs") -> int:
+    """Copy the pages to `folder`/source, and build the site from them in `folder`/site.
+
+    Both are replaced, so builds that run at the same time need different folders. Returns MkDocs' exit code; warnings
+    are errors.
+    """
+    source = folder.resolve() / "source"
+    shutil.rmtree(source, ignore_errors=True)
     for page in _pages():
-        _copy(page)
+        _copy(page, source)
         for target in _linked_files(page):
-            _copy(target)
-    _copy(ROOT / "docs/site.css")
-    (SOURCE / "docs/commands.md").write_text(_commands(), encoding="utf-8")
-    (SOURCE / "docs/api.md").write_text(api_page(), encoding="utf-8")
-    command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--config-file", str(ROOT / "mkdocs.yml")]
-    environment = os.environ | {"NO_MKDOCS_2_WARNING": "1"}
-    built = subprocess.run(command, env=environment, check=False, capture_output=True, text=True)  # noqa: S603 - ours
+            _copy(target, source)
+    _copy(ROOT / "docs/site.css", source)
+    (source / "docs/commands.md").write_text(_commands(), encoding="utf-8")
+    (source / "docs/api.md").write_text(api_page(), encoding="utf-8")
+    return _run_mkdocs(source, source.with_name("site"))
+
+
+def _run_mkdocs(source: Path, site: Path) -> int:
+    # MkDocs has no option for `docs_dir`, so it reads a configuration that overrides mkdocs.yml from standard input.
+    config = json.dumps({"INHERIT": "mkdocs.yml", "docs_dir": str(source), "site_dir": str(site)})
+    built = subprocess.run(
+        [sys.executable, "-m", "mkdocs", "build", "--strict", "--config-file", "-"],
+        input=config,
+        cwd=ROOT,
+        env=os.environ | {"NO_MKDOCS_2_WARNING": "1"},
+        check=False,
+        capture_output=True,
+        text=True,
+    )
     if built.returncode:
         warnings = [line for line in built.stderr.splitlines() if not line.startswith(("INFO", "  - "))]
         sys.stderr.write("\n".join(warnings) + "\n")
@@ -58,8 +74,8 @@ def _linked_files(page: Path) -> Iterator[Path]:
             yield file
 
 
-def _copy(file: Path) -> None:
-    to = SOURCE / file.relative_to(ROOT)
+def _copy(file: Path, source: Path) -> None:
+    to = source / file.relative_to(ROOT)
     to.parent.mkdir(parents=True, exist_ok=True)
     shutil.copyfile(file, to)
 

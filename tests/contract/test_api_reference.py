@@ -33,10 +33,11 @@ def models_in(annotation):
 
 
 @pytest.fixture(scope="module")
-def entries():
+def entries(tmp_path_factory):
     """Build the API reference and return each entry's HTML, keyed by name."""
-    assert site.main() == 0
-    page = (site.ROOT / "out/docs/site/docs/api.html").read_text("utf-8")
+    folder = tmp_path_factory.mktemp("docs")
+    assert site.main(folder) == 0
+    page = (folder / "site/docs/api.html").read_text("utf-8")
     _, *parts = re.split(r'<h3 id="[\w.]+\.(\w+)"', page)
     return dict(zip(parts[::2], parts[1::2], strict=True))
 

@@ -11,10 +11,11 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def built():
+def built(tmp_path_factory):
     """Build the site, and return its folder. A warning fails the build."""
-    assert site.main() == 0
-    return site.ROOT / "out/docs/site"
+    folder = tmp_path_factory.mktemp("docs")
+    assert site.main(folder) == 0
+    return folder / "site"
 
 
 def test_no_page_loads_anything_from_another_host(built):
@@ -31,7 +32,7 @@ def test_the_site_builds_without_a_warning(built):
     The site also lists the options of the commands that the worker package adds as plugins.
     """
     assert "heimdall ctl promote" in (built / "search/search_index.json").read_text("utf-8")
-    commands = (site.SOURCE / "docs/commands.md").read_text()
+    commands = (built.parent / "source/docs/commands.md").read_text()
     assert "### `heimdall ctl promote`" in commands
     assert "--window-ms" in commands
 

@@ -21,11 +21,14 @@ def mlflow_environment() -> Path:
     """Return a virtual environment with the locked MLflow server. It is cached, as installing takes minutes."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "heimdall"
     venv = cache / f"mlflow-{hashlib.sha256(LOCK.read_bytes()).hexdigest()[:12]}"
-    if not (venv / "bin/mlflow").exists():
+    # The program appears before all its libraries have, so it does not show that an installation has ended.
+    ready = venv / ".ready"
+    if not ready.exists():
         install = ["--no-compile", "--no-deps", "--require-hashes", "-r", str(LOCK)]  # Most modules are never used.
         subprocess.run(
             ["sh", str(ROOT / "deploy/local/venv.sh"), str(venv), *install], check=True, cwd=ROOT, timeout=1800
         )
+        ready.touch()
     return venv
 
 

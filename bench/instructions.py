@@ -71,7 +71,7 @@ def per_job(workload: str) -> float:
     with tempfile.TemporaryDirectory() as folder:
         directory = Path(folder) / "model"
         directory.mkdir()
-        shutil.copy(WORKLOADS[workload].model(), directory / MODEL_NAME)
+        shutil.copy(WORKLOADS[workload].model(Path(folder)), directory / MODEL_NAME)
         return _counted(workload, directory) / (_BATCHES * BATCH)
 
 

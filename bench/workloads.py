@@ -68,12 +68,14 @@ class Workload:
         """The size of one job's message body, in bytes."""
         return self.plan.receivers * self.plan.n_samples * (8 if self.datatype == "cf32_le" else 4)
 
-    def model(self) -> Path:
-        """The model file, created if necessary."""
+    def model(self, directory: Path = MODELS) -> Path:
+        """Return the model file. Unless the workload has a fixed one, it is built anew in `directory`."""
         if self.original is not None:
             bodies = self.make_bodies(_QUANTISED_ON, seed=98)
-            return quantise(self.original.model(), self.sigmf(), bodies, MODELS / f"{self.name}.onnx")
-        return self.file or build(self.plan, MODELS, RawJob("golden", self.sigmf(), self.make_bodies(1, seed=99)[0]))
+            return quantise(self.original.model(directory), self.sigmf(), bodies, directory / f"{self.name}.onnx")
+        if self.file is not None:
+            return self.file
+        return build(self.plan, directory, RawJob("golden", self.sigmf(), self.make_bodies(1, seed=99)[0]))
 
     def sigmf(self, number: int = 0) -> str:
         """Return the SigMF metadata for a job's message header, with the current time as the capture time.

@@ -12,7 +12,7 @@ from heimdall.model.files import MODEL_NAME
 
 def test_instruction_benchmark_completes_every_job(tmp_path):
     """The benchmark exits with code 0, which means that every job was located, answered and acknowledged."""
-    (tmp_path / MODEL_NAME).write_bytes(WORKLOADS["tiny"].model().read_bytes())
+    (tmp_path / MODEL_NAME).write_bytes(WORKLOADS["tiny"].model(tmp_path).read_bytes())
     command = [sys.executable, "-m", "bench.instructions_child", "tiny", "2", str(tmp_path)]
     run = subprocess.run(command, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
@@ -23,7 +23,7 @@ def test_instruction_benchmark_fails_if_jobs_fail(tmp_path):
 
     Counting failed jobs would understate the number of instructions per job.
     """
-    (tmp_path / MODEL_NAME).write_bytes(WORKLOADS["network"].model().read_bytes())
+    (tmp_path / MODEL_NAME).write_bytes(WORKLOADS["network"].model(tmp_path).read_bytes())
     command = [sys.executable, "-m", "bench.instructions_child", "tiny", "1", str(tmp_path)]
     run = subprocess.run(command, capture_output=True, text=True, check=False)
     assert run.returncode != 0

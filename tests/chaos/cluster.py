@@ -37,7 +37,7 @@ class Member(RabbitNode):
     def __init__(self, first: "Member | None" = None, *, management: bool = False) -> None:
         self._first = first
         source = choose("rabbitmq-server", installed=scripts() is not None)
-        programs = Programs.find(download=source is Source.CONDA_FORGE)
+        programs = Programs.find(download=source is not Source.INSTALLED)
         super().__init__(management=management, config={}, answers=answers, programs=programs)
         if first is not None:
             (self._home / _COOKIE).chmod(0o600)

@@ -18,6 +18,10 @@ class StartFailed(LocalStackError):
         return str(self).partition("\n")[0]
 
 
+class ContainerRemoved(LocalStackError):
+    """Raised when somebody else has removed a server's container."""
+
+
 class NotControllable(LocalStackError):
     """Raised when an operation or setting is not supported for an external or containerised server."""
 

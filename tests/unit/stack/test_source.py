@@ -22,6 +22,13 @@ def unforced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(SOURCE_VARIABLE, raising=False)
 
 
+@pytest.fixture(autouse=True)
+def images_at_hand(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pretend that Docker has every image, whatever the engine of this machine has said before."""
+    monkeypatch.setattr(containers, "download_failure", lambda _: None)
+    monkeypatch.setattr("worker.stack.source._docker_has", lambda _: True)
+
+
 @pytest.fixture
 def source(monkeypatch: pytest.MonkeyPatch):
     """Return a function that chooses the server source for a simulated machine."""

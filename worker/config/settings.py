@@ -29,6 +29,7 @@ ENV_PREFIX = "HEIMDALL_"
 _MIB = 1024 * 1024
 MAX_PROCESSES = 1024
 _BATCHES_PREFETCHED = 4
+_SMALL_BATCH = 4  # The smallest batch size that is advised: smaller ones save little memory, and cost throughput.
 _DECODED = 4  # Bytes of complex64 per byte of the tersest datatypes, ci8 and cu8.
 
 _URL_CHECKS = {
@@ -384,8 +385,7 @@ class Settings(BaseSettings):
                 f"HEIMDALL_MAX_BATCH_SIZE ({self.max_batch_size}) to keep the worker busy: raise the prefetch count, "
                 "or lower the batch size"
             )
-        held = (self.prefetch_count + _DECODED * self.max_batch_size) * self.max_body_bytes
-        fetched = (1 + _DECODED) * self.claim_memory_bytes if self.claim_sources else 0
+        held, fetched = self._held_bytes(self.prefetch_count, self.max_batch_size), self._fetched_bytes
         if held + fetched > self.memory_budget_bytes:
             more = (
                 f", and claim checks need {1 + _DECODED} x HEIMDALL_CLAIM_MEMORY_BYTES = {fetched} bytes"
@@ -398,6 +398,29 @@ class Settings(BaseSettings):
                 f"{_DECODED} x HEIMDALL_MAX_BATCH_SIZE) x HEIMDALL_MAX_BODY_BYTES = {held} bytes{more}"
             )
         return self
+
+    def _held_bytes(self, prefetch_count: int, max_batch_size: int) -> int:
+        return (prefetch_count + _DECODED * max_batch_size) * self.max_body_bytes
+
+    @property
+    def _fetched_bytes(self) -> int:
+        return (1 + _DECODED) * self.claim_memory_bytes if self.claim_sources else 0
+
+    def shrunk_to(self, budget_bytes: int) -> Self:
+        """Return valid settings with this memory budget, and as small a prefetch count and batch size as it takes.
+
+        The budget is exceeded if even batches of `_SMALL_BATCH` jobs do not fit into it.
+        """
+        prefetch, batch = self.prefetch_count, self.max_batch_size
+        room = budget_bytes - self._fetched_bytes
+        if self._held_bytes(prefetch, batch) > room:
+            fitting = room // self._held_bytes(_BATCHES_PREFETCHED, 1)
+            batch = min(batch, max(fitting, _SMALL_BATCH))
+            prefetch = _BATCHES_PREFETCHED * batch
+        budget_bytes = max(budget_bytes, self._held_bytes(prefetch, batch) + self._fetched_bytes, _MIB)
+        return self.model_copy(
+            update={"memory_budget_bytes": budget_bytes, "prefetch_count": prefetch, "max_batch_size": batch}
+        )
 
     @property
     def compute_bytes(self) -> int:

@@ -1,12 +1,21 @@
 import os
+import re
 
 import pytest
+from structlog.testing import capture_logs
 
 from worker import memory
 from worker.config import Settings
 from worker.errors import SettingRefused
 from worker.memory import BASE_BYTES
-from worker.processes.count import count_processes, processes_beside_servers, usable_cores, wanted_processes
+from worker.processes.count import (
+    count_processes,
+    memory_remedy,
+    needed_memory,
+    processes_beside_servers,
+    usable_cores,
+    wanted_processes,
+)
 
 GIB = 2**30
 FILES = {
@@ -86,18 +95,52 @@ def test_automatic_process_count_is_one_per_core_if_memory_allows(machine):
 
 
 def test_process_count_that_exceeds_the_memory_limit_is_rejected(machine):
-    """A process count is rejected if the processes' memory budgets plus the base usage exceed the memory limit.
-
-    A count of one is not checked.
-    """
+    """A process count is rejected if the processes' memory budgets plus the base usage exceed the memory limit."""
     machine(memory=4 * GIB + BASE_BYTES)
     assert count_processes(Settings(processes=4)) == 4
     with pytest.raises(
         SettingRefused, match=r"lower HEIMDALL_PROCESSES \(5\) or HEIMDALL_MEMORY_BUDGET_BYTES \(1073741824"
     ):
         count_processes(Settings(processes=5))
+
+
+def test_a_single_process_warns_of_too_little_memory_and_runs(machine):
+    """Small jobs work in a small container, so the worker only warns. With just enough memory, it does not."""
     machine(memory=GIB // 2)
-    assert count_processes(Settings()) == 1
+    with capture_logs() as logs:
+        assert count_processes(Settings()) == 1
+        machine(memory=GIB + BASE_BYTES)
+        assert count_processes(Settings()) == 1
+    (warning,) = logs
+    assert (warning["event"], warning["log_level"]) == ("memory.limit_too_low", "warning")
+    assert warning["remedy"] == (
+        "give the worker 1536 MiB, or give it 640 MiB and set HEIMDALL_PREFETCH_COUNT=16 HEIMDALL_MAX_BATCH_SIZE=4 "
+        "HEIMDALL_MEMORY_BUDGET_BYTES=134217728"
+    )
+
+
+@pytest.mark.parametrize("mebibytes", [256, 512, 640, 777, 1024, 1500, 2048, 3000])
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"memory_budget_bytes": 4 * GIB},
+        {"processes": 4},
+        {"processes": "auto", "memory_budget_bytes": 4 * GIB},
+        {"max_body_bytes": 16 << 20, "memory_budget_bytes": 4 * GIB},
+        {"max_batch_size": 1, "prefetch_count": 1000, "memory_budget_bytes": 4 * GIB},
+        {"max_body_bytes": 1024, "memory_budget_bytes": 4 * GIB},
+        {"claim_sources": "s3://bucket/", "memory_budget_bytes": 8 * GIB},
+    ],
+)
+def test_following_the_remedy_ends_the_shortage(machine, given, mebibytes):
+    """The worker accepts the advised settings together, and they fit into the memory that it has or is told to get."""
+    machine(memory=mebibytes << 20)
+    remedy = memory_remedy(Settings(**given), mebibytes << 20)
+    advised = {name.lower(): int(value) for name, value in re.findall(r"HEIMDALL_(\w+)=(\d+)", remedy)}
+    limit = int(more[1] if (more := re.search(r"give it (\d+) MiB", remedy)) else mebibytes) << 20
+    machine(memory=limit)
+    assert advised
+    assert needed_memory(Settings(**given | advised)) <= limit
 
 
 @pytest.mark.parametrize(

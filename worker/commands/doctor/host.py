@@ -29,7 +29,7 @@ from worker.config.settings import variable_of
 from worker.factory import load_options
 from worker.jobs.claim_stores import USER, ClaimStores
 from worker.memory import BASE_BYTES, memory_limit
-from worker.processes.count import wanted_processes
+from worker.processes.count import memory_remedy, needed_memory, wanted_processes
 from worker.telemetry.tracing import ENDPOINTS, INSTALL_ADVICE, VARIABLE_ADVICE, traces_url
 
 HOST: Final = Part("machine")
@@ -133,9 +133,9 @@ def _descriptors() -> Finding:
 def _memory(settings: Settings, limit: int) -> Finding:
     processes = wanted_processes(settings)
     budget = f"the memory budget is {settings.memory_budget_bytes} bytes for each of {processes} process(es)"
-    if processes * settings.memory_budget_bytes + BASE_BYTES > limit:
+    if needed_memory(settings) > limit:
         found = f"{limit} bytes are available; {budget}, and the worker itself needs another {BASE_BYTES} bytes"
-        return HOST.wrong("memory", found, "lower HEIMDALL_MEMORY_BUDGET_BYTES, or give the worker more memory")
+        return HOST.wrong("memory", found, memory_remedy(settings, limit))
     return HOST.well("memory", f"{limit} bytes; {budget}")
 
 

@@ -10,6 +10,7 @@ import re
 import shutil
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
@@ -42,10 +43,23 @@ def composed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Room]:
             sandbox.await_healthy(Service.of(name), process)
         register = Service.of("model")
         sandbox.run(register.argv, register.env)
-        worker = sandbox.start(Service.of("worker"))
-        sandbox.until(["wget", "-q", "-O", "-", "http://127.0.0.1:8080/health/ready"], '"status":"ok"')
-        sandbox.await_healthy(Service.of("worker"), worker)
+        sandbox.await_healthy(Service.of("worker"), sandbox.start(Service.of("worker")))
         yield sandbox
+
+
+def test_a_worker_without_a_model_is_not_healthy(composed: Room) -> None:
+    """`up --wait` must not return while a worker is alive, but cannot serve."""
+    worker = Service.of("worker")
+    own = {"HEIMDALL_HTTP_PORT": "8081", "HEIMDALL_MODEL_NAME": "unregistered", "HEIMDALL_STATE_DIR": ""}
+    idle = replace(worker, name="idle", env=worker.env | own)
+    composed.start(idle)
+    try:
+        composed.until(["wget", "-q", "-O", "-", "http://127.0.0.1:8081/health/live"], '"status":"ok"')
+        check = composed.ask([word.replace(":8080", ":8081") for word in worker.health], idle.env)
+    finally:
+        composed.stop(idle)
+    assert check.returncode != 0
+    assert "503" in check.stderr
 
 
 def test_demo_service_locates_its_recording(composed: Room) -> None:
@@ -117,6 +131,20 @@ def test_results_and_dead_letters_survive_a_restart_of_redis_and_rabbitmq(compos
     dropped = composed.run(["heimdall", "dead", "drop", "short", "--yes", "--json", *REPLAYER])
     assert [letter["job_id"] for letter in json.loads(dropped)["dropped"]] == ["short"]
     composed.run(["heimdall", "locate", *CLIENT, "--timeout", "120", "/examples/scene.sigmf-meta"])
+
+
+def test_a_worker_that_restarts_while_mlflow_is_down_serves_its_last_model(composed: Room) -> None:
+    """The model comes from the workers' volume, and the worker is ready as soon as it is healthy."""
+    locate = ["heimdall", "locate", "--json", *CLIENT, "/examples/scene.sigmf-meta"]
+    before = json.loads(composed.run(locate))["model_version"]
+    mlflow = composed.stop(Service.of("mlflow"))
+    try:
+        composed.restart(Service.of("worker"))
+        composed.run(["wget", "-q", "-O", "-", "http://127.0.0.1:8080/health/ready"])
+        assert json.loads(composed.run(locate))["model_version"] == before
+    finally:
+        mlflow.start()
+        composed.await_healthy(Service.of("mlflow"), mlflow)
 
 
 def test_prometheus_scrapes_every_target(composed: Room) -> None:

@@ -5,6 +5,7 @@ import tomllib
 from fnmatch import fnmatch
 
 from deploy.local.image import TARGETS, TRIALS, Image
+from tests.support.composed import SERVICES
 from tests.support.manifests import ROOT
 from worker.config import ENV_PREFIX, Settings
 
@@ -60,7 +61,21 @@ def test_every_build_target_has_a_smoke_test() -> None:
     stages = re.findall(r"^FROM \S+ AS (\S+)", TEXT, re.MULTILINE)
     assert set(TARGETS) <= set(stages)
     assert set(TRIALS) == set(TARGETS)
-    assert stages[-1] == "worker"
+    assert TEXT.endswith("\nFROM worker\n")
+
+
+def test_no_cpu_image_is_below_a_gpu_stage() -> None:
+    """Without BuildKit, Docker builds every stage above its target, and CUDA takes gigabytes."""
+    for target in ("worker", "mlflow"):
+        above, _ = re.split(rf"^FROM \S+ AS {target}$", TEXT, flags=re.MULTILINE)
+        assert "gpu.lock" not in above, target
+
+
+def test_the_workers_user_owns_the_state_folder() -> None:
+    """Docker gives a new volume the owner of the image's folder; without that folder, it would belong to root."""
+    folder = SERVICES["worker"]["environment"]["HEIMDALL_STATE_DIR"]
+    assert f"install -d -o heimdall -g heimdall {folder}\n" in TEXT
+    assert SERVICES["worker"]["volumes"] == [f"worker:{folder}"]
 
 
 def test_images_use_numeric_user_ids_and_exec_form_entrypoints() -> None:

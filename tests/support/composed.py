@@ -135,11 +135,16 @@ class Room:
 
     def restart(self, service: Service) -> None:
         """Stop a service with SIGTERM, start it with the same volumes, and wait until it is healthy."""
+        process = self.stop(service)
+        process.start()
+        self.await_healthy(service, process)
+
+    def stop(self, service: Service) -> OwnedProcess:
+        """Stop a service with SIGTERM, and return its process, which can be started again."""
         (process,) = [started for started in self._processes if started.name == service.name]
         os.kill(int(_only_child(str(process.pid))), signal.SIGTERM)  # nsenter passes no signal on.
         process.wait(START_S)
-        process.start()
-        self.await_healthy(service, process)
+        return process
 
     def await_healthy(self, service: Service, process: OwnedProcess) -> None:
         """Run the service's health check until it exits with 0."""

@@ -16,6 +16,7 @@ import yaml
 from deploy.local.prometheus import promtool
 from heimdall.amqp.job_message import MAX_BODY_BYTES
 from worker.config import Settings
+from worker.processes.count import needed_memory
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/deployment.md").read_text(encoding="utf-8")
@@ -80,3 +81,10 @@ def test_example_settings_for_large_jobs_fit_the_default_memory_budget(monkeypat
     for line in example("larger jobs").splitlines():
         monkeypatch.setenv(*line.split("="))
     assert Settings().max_body_bytes == MAX_BODY_BYTES
+
+
+def test_small_container_settings_need_the_stated_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The worker accepts the settings for a small container together, and does not warn with 640 MiB."""
+    for line in example("small container").splitlines():
+        monkeypatch.setenv(*line.split("="))
+    assert needed_memory(Settings()) == 640 << 20

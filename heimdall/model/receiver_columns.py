@@ -2,13 +2,17 @@
 
 import math
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from itertools import chain
 from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from heimdall.dsp.arrival.searching.faults import Fault
+from heimdall.dsp.channel_layout import FRAMES, is_one_stream, is_ramp
 from heimdall.dsp.receiver_features import ReceiverFeatures, receiver_features
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.geo.wgs84 import wgs84_to_enu
 from heimdall.jobs.recording import IqCapture
 from heimdall.model.arrival_columns import ArrivalMeasurement, Columns, TimingJob, measure_arrivals
@@ -17,6 +21,7 @@ from heimdall.model.contract.inputs import Column
 from heimdall.model.propagation import path_prior
 from heimdall.model.receiver_rows import Item, ItemGroup, centre_of
 from heimdall.model.stated_arrivals import stated_columns
+from heimdall.wire.time import NANOSECONDS
 
 _DB_PER_KILO: Final = 30.0
 
@@ -74,7 +79,10 @@ class ReceiverColumns:
             )
             for capture, iq in zip(captures, group.samples, strict=True)
         ]
-        measured = measure_arrivals(jobs, timing)
+        measured = [
+            _with_layout_checked(measurement, capture, channels, job.sample_rate_hz)
+            for measurement, capture, job in zip(measure_arrivals(jobs, timing), captures, jobs, strict=True)
+        ]
         columns = {
             name: np.array([measurement.columns[name] for measurement in measured]) for name in measured[0].columns
         }
@@ -145,6 +153,31 @@ class ReceiverColumns:
         rate = capture.sample_rate or self._contract.sample_rate
         assert rate is not None, "admission settles the rate"
         return rate
+
+
+def _with_layout_checked(
+    measurement: ArrivalMeasurement, capture: IqCapture, channels: Sequence[int], rate_hz: float
+) -> ArrivalMeasurement:
+    """Add `Fault.BACK_TO_BACK` if the delays and the samples both show that the channels are parts of one stream."""
+    columns = measurement.columns
+    # The clock errors that the job states have been subtracted, but the ramp is in the samples.
+    lags = {
+        channel: (lag_ns + (capture.receivers[channel].time_error_ns or 0.0)) * rate_hz / NANOSECONDS
+        for channel, lag_ns, is_heard in zip(
+            channels, columns["arrival_ns"].tolist(), columns["arrival_heard"].tolist(), strict=True
+        )
+        if is_heard
+    }
+    if len(lags) < UNAMBIGUOUS_RECEIVERS or not is_ramp(list(lags.values()), list(lags), len(capture.receivers)):
+        return measurement
+    first = round(measurement.signal.start_s * rate_hz)
+    end = first + min(round(measurement.signal.duration_s * rate_hz), FRAMES)
+    if not is_one_stream(
+        capture.samples[:, first:end] if capture.streamed is None else capture.streamed.read(first, end)
+    ):
+        return measurement
+    faults = {row: measurement.faults.get(row, Fault(0)) | Fault.BACK_TO_BACK for row in range(len(channels))}
+    return replace(measurement, faults=faults)
 
 
 def _within_columns(items: Sequence[Item]) -> Columns:

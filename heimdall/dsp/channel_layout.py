@@ -1,0 +1,60 @@
+"""Recognise receivers whose samples lie back to back in a dataset that was read as interleaved.
+
+If the bytes of an array [receiver][sample] are read as N interleaved channels, sample k of channel c is sample kN + c
+of one stream. All channels then hold the same signal, each 1/N sample earlier than the one before it. They correlate
+perfectly, so the fix is confident, but unrelated to the transmitter.
+
+Two tests must agree. A transmitter at the right place gives the same delays, and receivers whose phases and gains
+happen to be equal may pass the test of the samples.
+"""
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+FRAMES: Final = 4096
+"""Number of samples per channel to test. They measure a correlation coefficient to within about 0.02."""
+_RAMP_TOLERANCE: Final = 0.25
+"""How far a delay may be from the ramp, in steps of 1/N sample. It keeps out equal delays, and the reverse order."""
+_LEAST_CORRELATION: Final = 0.1
+"""Correlation of neighbouring samples below which they are too noisy to show a layout."""
+_MOST_SPREAD: Final = 0.15
+"""How much the channels' correlations may differ, as a fraction of the correlation's change over one frame.
+
+In a correct recording, they differ by the receivers' phases and gains. Even if those are equal, the step from the last
+channel to the next frame differs by the whole change, unless the delays make up for it.
+"""
+_STANDARD_ERRORS: Final = 3.0
+"""Allowance for the noise of those correlations. It matters for narrow signals, whose correlation hardly changes."""
+
+
+def is_ramp(lags_samples: Sequence[float], channels: Sequence[int], channel_count: int) -> bool:
+    """Return whether the lags of these channels fall by 1/`channel_count` sample from each channel to the next."""
+    offsets = [lag * channel_count + channel for lag, channel in zip(lags_samples, channels, strict=True)]
+    mean = sum(offsets) / len(offsets)
+    return all(abs(offset - mean) <= _RAMP_TOLERANCE for offset in offsets)
+
+
+def is_one_stream(samples: NDArray[np.complex64]) -> bool:
+    """Return whether each sample follows its predecessor in the dataset alike, whichever channel it falls into.
+
+    Args:
+        samples: shape (channels, frames), as they were read.
+    """
+    count = len(samples)
+    stream = samples.T.ravel().astype(np.complex128)
+    stream -= stream.mean()
+    present = stream[:-count].conj()
+    energy = np.vdot(present, present).real
+    if not energy > 0:
+        return False
+    # For each channel, the correlation with the next sample of the dataset. That of the last is in the next frame.
+    with_next = count * (present * stream[1 : 1 - count]).reshape(-1, count).sum(axis=0) / energy
+    with_next_frame = (present * stream[count:]).sum() / energy
+    common = with_next.mean()
+    decay, spread = abs(common - with_next_frame), abs(with_next - common).max()
+    standard_error = math.sqrt(max(1 - abs(common) ** 2, 0.0) / samples.shape[1])
+    return bool(abs(common) > _LEAST_CORRELATION and spread < _MOST_SPREAD * decay + _STANDARD_ERRORS * standard_error)

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 import numpy as np
 import orjson
 from numpy.typing import NDArray
-from pydantic import ValidationError
+from pydantic import TypeAdapter, ValidationError
 
 from heimdall.jobs.json_iq import read_json_iq
 from heimdall.jobs.recording import JobDataset, StatedArrivals
@@ -23,6 +23,7 @@ from heimdall.support.job_errors import (
     TooLarge,
     UnsupportedDatatype,
 )
+from heimdall.wire.forms import example
 from heimdall.wire.geo import Receiver, Receivers
 from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, Arrivals, JsonJob
 from heimdall.wire.problems import ProblemError
@@ -42,6 +43,9 @@ MAX_KNOWN_BYTES: Final = 16 * 1024
 
 This size is enough to describe over 100 receivers.
 """
+NO_SIGMF_HEADER: Final = (
+    f"the header `sigmf` is missing: set it to the recording's metadata as JSON text, as in {{{example('global')}}}"
+)
 _TIME: Final = re.compile(r'datetime": ?"([^"]*)"')
 _ANY_TIME: Final = "1970-01-01T00:00:00Z"
 _PAIR: Final = 2  # [i, q]
@@ -54,6 +58,7 @@ _receiver_values: Final = attrgetter(
 """Extracts a receiver's fields as a tuple of plain values, which hashes faster than the pydantic model."""
 
 Model = TypeVar("Model", SigmfMetadata, JsonJob, Arrivals)
+_ADAPTERS: Final = {model: TypeAdapter[Any](model) for model in (SigmfMetadata, JsonJob, Arrivals)}
 
 
 def read_sigmf(header: str | bytes | None, body: bytes) -> JobDataset:
@@ -66,7 +71,7 @@ def read_sigmf(header: str | bytes | None, body: bytes) -> JobDataset:
         MalformedIq: the body is not a whole number of samples, or a range lies outside it.
     """
     if header is None:
-        raise MalformedMetadata("the header `sigmf` is missing: set it to the recording's metadata as JSON text")
+        raise MalformedMetadata(NO_SIGMF_HEADER)
     if len(header) > MAX_SIGMF_HEADER_BYTES:
         raise TooLarge(f"the header `sigmf` has {len(header)} bytes; the limit is {MAX_SIGMF_HEADER_BYTES}")
     metadata, capture_time = _read_metadata(header)
@@ -262,7 +267,7 @@ def _validate(model: type[Model], document: Any) -> Model:
     try:
         return model.model_validate(document)
     except ValidationError as error:
-        raise MalformedMetadata.explaining(error) from None
+        raise MalformedMetadata.explaining(error, of=_ADAPTERS[model]) from None
 
 
 def _length(n_bytes: int, datatype: Datatype, channels: int) -> int:

@@ -1,9 +1,10 @@
 """Errors that fail a job, or one item of a batch job. Each has an error code and is reported to the publisher."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Any, ClassVar, Final, Self
 
-from pydantic import ValidationError
+from pydantic import TypeAdapter, ValidationError
 
 from heimdall.errors import HeimdallError
 from heimdall.wire.problems import (
@@ -17,7 +18,7 @@ from heimdall.wire.problems import (
 )
 from heimdall.wire.validation import faults
 
-_MAX_FAULTS: Final = 5
+_MAX_FAULTS: Final = 12
 _MAX_TEXT: Final = 300
 
 
@@ -40,18 +41,26 @@ class JobError(HeimdallError):
         self.errors = tuple(errors)
 
     @classmethod
-    def explaining(cls, error: ValidationError, within: str = "") -> Self:
+    def explaining(cls, error: ValidationError, within: str = "", of: TypeAdapter[Any] | None = None) -> Self:
         """Build a job error from a pydantic validation error.
 
-        The argument `within` is a prefix for the JSON path of each invalid field.
+        The argument `within` is a prefix for the JSON path of each invalid field, and `of` is the type that was
+        validated.
         """
         errors = [
             ProblemError(detail=wrong[:_MAX_TEXT], pointer=f"{within}{place}"[:_MAX_TEXT] or None)
-            for place, wrong in faults(error, _MAX_FAULTS)
+            for place, wrong in faults(error, _MAX_FAULTS, of)
         ]
         return cls(
             "; ".join(f"{fault.pointer}: {fault.detail}" if fault.pointer else fault.detail for fault in errors), errors
         )
+
+    def joined(self, others: Iterable["JobError"]) -> Self:
+        """Return an error with this one's code, which also names the faults of the others."""
+        if len(both := [self, *others]) == 1:
+            return self
+        faults_of_each = (error.errors or [ProblemError(detail=error.detail)] for error in both)
+        return type(self)("; ".join(error.detail for error in both), [*chain.from_iterable(faults_of_each)])
 
     def detach_traceback(self) -> Self:
         """Remove this error's traceback so that the error is safe to keep with its job, and return the error.

@@ -7,8 +7,9 @@ import time
 from datetime import datetime
 from typing import Any, Final
 
-from pydantic import ValidationError
+from pydantic import TypeAdapter, ValidationError
 
+from heimdall.jobs.reading import NO_SIGMF_HEADER
 from heimdall.jobs.records import record
 from heimdall.support.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
@@ -37,6 +38,7 @@ _SUSPICIOUS_DELIVERIES: Final = 2
 _JSON_WEIGHT: Final = 8
 """Cost of parsing a byte of JSON, relative to a byte of binary IQ."""
 _DEFAULTS: Final = JobHeaders()
+_HEADERS: Final = TypeAdapter(JobHeaders)
 _LARGEST_SINGLE: Final = 3.4028234e38
 _EXACT_SINGLE: Final = 2**24
 """Limit up to which float32 represents every integer exactly."""
@@ -183,12 +185,14 @@ class Delivery:
 def read_delivery(session: AmqpSession, message: Message, max_body_bytes: int) -> Delivery:
     """Validate a message's properties and headers. Errors are stored in `Delivery.error` instead of raised."""
     job_id = _job_id(message)
-    headers, error = _read_envelope(message, job_id, max_body_bytes)
-    refused = refuse_reply_to(message.reply_to, message.user_id)
+    headers, errors = _read_envelope(message, job_id, max_body_bytes)
+    if refused := refuse_reply_to(message.reply_to, message.user_id):
+        errors.insert(0, refused)
     reply_to, kind = None if refused else message.reply_to, media_type(message.content_type)
-    return Delivery(
-        session, message, job_id, reply_to, kind, headers, refused or error, max_body_bytes, time.monotonic()
-    )
+    if errors and kind != JSON_CONTENT_TYPE and "sigmf" not in message.headers and UNREADABLE not in message.headers:
+        errors.append(MalformedEnvelope(f"for raw samples, {NO_SIGMF_HEADER}"))  # By itself, it is found with the body.
+    error = errors[0].joined(errors[1:]) if errors else None
+    return Delivery(session, message, job_id, reply_to, kind, headers, error, max_body_bytes, time.monotonic())
 
 
 def _why_late(published: datetime | None, deadline_ms: int, delivered_ms: float) -> str:
@@ -211,25 +215,31 @@ def _why_late(published: datetime | None, deadline_ms: int, delivered_ms: float)
     )
 
 
-def _read_envelope(message: Message, job_id: str | None, max_body_bytes: int) -> tuple[JobHeaders, JobError | None]:
-    """Validate the properties, headers and body size. Return the parsed headers and the error, if any.
+def _read_envelope(message: Message, job_id: str | None, max_body_bytes: int) -> tuple[JobHeaders, list[JobError]]:
+    """Validate the properties, headers and body size. Return the parsed headers and all errors.
 
-    Default headers are returned if validation fails before the headers are parsed.
+    Default headers are returned if they, the properties or the size are not valid.
     """
+    errors: list[JobError] = list(map(MalformedEnvelope, _property_faults(message, job_id)))
+    if len(message.body) > max_body_bytes:
+        detail = f"the body has {len(message.body)} bytes; the limit is {max_body_bytes}"
+        errors.append(TooLarge(detail, [ProblemError(detail=detail, pointer="body", expected=max_body_bytes)]))
     headers = _DEFAULTS
     try:
-        _check_properties(message, job_id)
-        if len(message.body) > max_body_bytes:
-            detail = f"the body has {len(message.body)} bytes; the limit is {max_body_bytes}"
-            raise TooLarge(detail, [ProblemError(detail=detail, pointer="body", expected=max_body_bytes)])
-        headers = _read_headers(message.headers)
+        parsed = _read_headers(message.headers)
+        headers = _DEFAULTS if errors else parsed
+    except JobError as error:
+        errors.append(error.detach_traceback())
+    try:
         if encoding_of(message.content_encoding) is not None and headers.claim is not None:
-            raise MalformedEnvelope(
-                "content_encoding is set together with a claim; claimed datasets cannot be compressed"
+            errors.append(
+                MalformedEnvelope(
+                    "content_encoding is set together with a claim; claimed datasets cannot be compressed"
+                )
             )
     except JobError as error:
-        return headers, error.detach_traceback()
-    return headers, None
+        errors.append(error.detach_traceback())
+    return headers, errors
 
 
 def _job_id(message: Message) -> str | None:
@@ -250,20 +260,22 @@ def earlier_deliveries(message: Message) -> int:
     return count if isinstance(count, int) else 0
 
 
-def _check_properties(message: Message, job_id: str | None) -> None:
+def _property_faults(message: Message, job_id: str | None) -> list[str]:
+    faults = []
     if message.message_type == _AMQP_1_0:
-        raise MalformedEnvelope("the body is an AMQP 1.0 value or sequence; send it as a single binary data section")
+        faults.append("the body is an AMQP 1.0 value or sequence; send it as a single binary data section")
     if message.message_id is None and _BINARY_MESSAGE_ID in message.headers:
-        raise MalformedEnvelope("message-id is binary (AMQP 1.0); it must be a string, a ulong or a uuid")
-    if job_id is None:
-        raise MalformedEnvelope(
+        faults.append("message-id is binary (AMQP 1.0); it must be a string, a ulong or a uuid")
+    elif job_id is None:
+        faults.append(
             f"message_id is {message.message_id!r:.140}; it must be the job id: 1 to 128 ASCII letters, digits, dots, "
             "underscores or hyphens"
         )
     if media_type(message.content_type) not in TYPES:
-        raise MalformedEnvelope(f"content_type is {message.content_type!r:.140}; it must be {' or '.join(TYPES)}")
+        faults.append(f"content_type is {message.content_type!r:.140}; it must be {' or '.join(TYPES)}")
     if len(message.correlation_id or "") > MAX_CORRELATION_ID:
-        raise MalformedEnvelope(f"correlation_id is longer than {MAX_CORRELATION_ID} characters")
+        faults.append(f"correlation_id is longer than {MAX_CORRELATION_ID} characters")
+    return faults
 
 
 def _read_headers(raw: dict[str, Any]) -> JobHeaders:
@@ -308,7 +320,7 @@ def _validated(values: dict[str, Any]) -> JobHeaders:
     try:
         return (_PartlyReadHeaders if values.get("unparsed") else JobHeaders).model_validate(values)
     except ValidationError as error:
-        raise MalformedEnvelope.explaining(error, "headers/") from None
+        raise MalformedEnvelope.explaining(error, "headers/", _HEADERS) from None
 
 
 def _plain(name: str, value: Any) -> Any:

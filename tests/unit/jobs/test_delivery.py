@@ -115,8 +115,8 @@ def test_json_content_type_may_include_a_utf8_charset(content_type):
 
 def test_long_values_are_truncated_in_error_messages():
     """The error quotes only the beginning of long values."""
-    for message in (Message(message_id="!" * 255), Message(content_type="!" * 255), Message(reply_to="!" * 255)):
-        problem = read(message).error
+    for name in ("message_id", "content_type", "reply_to"):
+        problem = read(sigmf_message(body=b"x", **{name: "!" * 255})).error
         assert problem is not None
         assert len(problem.detail) < 400
 
@@ -322,3 +322,25 @@ def test_typical_sigmf_job_is_accepted():
     job = read_delivery(SESSION, message, 10_000_000)
     assert job.error is None
     assert job.sigmf == message.headers["sigmf"]
+
+
+def test_one_error_names_all_faults_of_the_envelope():
+    """A publisher who follows RabbitMQ's tutorial sets none of Heimdall's properties."""
+    message = Message(message_id=None, content_type=None, content_encoding="br", headers={"confidence": 7})
+    error = read(message).error
+    assert error.code is ErrorCode.MALFORMED_ENVELOPE
+    named = ["message_id", "content_type", "confidence", "content_encoding", "`sigmf`"]
+    assert [word for word in named if word not in error.detail] == []
+    assert len(error.errors) == len(named)
+
+
+def test_further_faults_of_the_envelope_leave_the_code_of_the_first():
+    """Programs act on the code, which earlier releases took from the first fault."""
+    error = read(Message(body=b"x" * (MAX_BODY + 1), headers={"confidence": 7})).error
+    assert error.code is ErrorCode.TOO_LARGE
+    assert "confidence" in error.detail
+
+
+def test_a_json_job_is_not_asked_for_the_sigmf_header():
+    """Its metadata are in its body."""
+    assert "sigmf" not in read(Message(message_id=None, content_type="application/json")).error.detail

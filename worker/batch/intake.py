@@ -53,6 +53,8 @@ class Intake:
         This method never blocks or raises. An invalid message is queued as a delivery that carries an error.
         """
         delivery = read_delivery(session, message, self._max_body_bytes)
+        if message.reply_to and delivery.reply_to is None:  # The publisher cannot be told in any other way.
+            log.warning("reply.refused", job_id=delivery.job_id, reply_to=message.reply_to, error=str(delivery.error))
         self._metrics.delivered(redelivered=message.redelivered)
         if message.timestamp is not None:  # Whole seconds, from the publisher's clock.
             self._metrics.waited(max(0.0, time.time() - message.timestamp.timestamp()), urgent=delivery.urgent)

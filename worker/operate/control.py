@@ -46,6 +46,11 @@ log = structlog.get_logger(__name__)
 
 MAX_COMMAND_BYTES: Final = 4096
 _REMEMBERED: Final = 1000
+_MAX_FAULTS: Final = 5
+_REPEAT: Final = (
+    "this is a repeat of the first reply to this command_id, and the command was not carried out again: give each new "
+    "command a new command_id"
+)
 _NO_USER: Final = (
     "the command lacks the AMQP property user_id, so this worker refuses it: set user_id to your user name, which "
     "must be in HEIMDALL_CONTROL_USERS"
@@ -149,7 +154,10 @@ class Control:
             ok=reply.ok,
             detail=reply.detail,
         )
-        if not message.reply_to or refuse_reply_to(message.reply_to, message.user_id):
+        if not message.reply_to:
+            return
+        if refused := refuse_reply_to(message.reply_to, message.user_id):
+            log.warning("reply.refused", command_id=reply.command_id, reply_to=message.reply_to, error=str(refused))
             return
         body = reply.model_dump_json().encode()
         answer = reply_publication(message.reply_to, body, "application/json", message.correlation_id)
@@ -181,23 +189,23 @@ class Control:
         try:
             command = COMMAND.validate_json(message.body)
         except ValidationError as error:
-            return self._reply(None, ok=False, detail=f"not a valid command: {explain(error)}")
+            return self._reply(None, ok=False, detail=f"not a valid command: {explain(error, _MAX_FAULTS, COMMAND)}")
         return await self._answer_valid(command, message)
 
     async def _answer_valid(self, command: Command, message: AbstractIncomingMessage) -> CommandReply:
         if (meant := message.headers.get(MODEL_HEADER, self._identity.model)) != self._identity.model:
             return self._reply(command, ok=False, detail=f"the command is for the workers of the model {meant!r}")
         reply = self._replies.get(command.command_id)
+        update: dict[str, Any] = {} if reply is None else {"warnings": [_REPEAT]}
         if reply is None:
             fleet = message.routing_key == ALL_WORKERS
             reply = self._replies[command.command_id] = asyncio.ensure_future(self._carry_out(command, fleet=fleet))
             if len(self._replies) > _REMEMBERED:
                 self._replies.popitem(last=False)
         done = await shield(reply)
-        if not isinstance(command, Info):
-            return done
-        # Added last, because figures are too large to be remembered with each reply.
-        return done.model_copy(update=await self._figures(command.command_id))
+        if isinstance(command, Info):  # Added last, because figures are too large to be remembered with each reply.
+            update |= await self._figures(command.command_id)
+        return done.model_copy(update=update)
 
     async def _carry_out(self, command: Command, *, fleet: bool) -> CommandReply:
         try:

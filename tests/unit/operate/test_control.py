@@ -179,11 +179,19 @@ async def test_reload_passes_on_the_expected_version(desk):
 
 
 async def test_duplicate_command_is_executed_once(desk):
-    """A repeated command id, as after a reconnect, gets the same reply without running again."""
+    """A repeated command id, as after a reconnect, gets the same reply without running again, and is told so."""
     first, second = await desk.send(RELOAD), await desk.send(RELOAD)
-    assert first == second
+    assert first == second.model_copy(update={"warnings": []})
+    assert "this is a repeat" in second.warnings[0]
     assert desk.reloads == ["7"]
     assert desk.count("done") == 2
+
+
+async def test_an_invalid_command_is_shown_the_right_form(desk):
+    """One reply names the missing and the unknown field."""
+    reply = await desk.send({"command": "reload", "version": "2"})
+    assert 'Field required, as in "command_id": "' in reply.detail
+    assert "(the fields here are command_id, command, expect)" in reply.detail
 
 
 async def test_old_command_ids_are_forgotten(desk):

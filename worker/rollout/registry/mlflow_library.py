@@ -3,6 +3,7 @@
 import gc
 import logging
 import os
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -20,6 +21,12 @@ _ALLOW_HOST: Final = (
     " - add the host and port of HEIMDALL_MLFLOW_TRACKING_URI to the MLflow server's --allowed-hosts "
     "(MLFLOW_SERVER_ALLOWED_HOSTS)"
 )
+_REFUSED_LOGIN: Final = re.compile(r"error code 40[13]\b|\b40[13] Client Error|\b(UNAUTHENTICATED|PERMISSION_DENIED):")
+"""How MLflow's client reports the statuses 401 and 403: for a plain body, for a download, and for a JSON error."""
+_CHECK_CREDENTIALS: Final = (
+    "check MLFLOW_TRACKING_USERNAME and MLFLOW_TRACKING_PASSWORD, or MLFLOW_TRACKING_TOKEN, and that user's permissions"
+)
+_REFUSES_CREDENTIALS: Final = f" - MLflow or its proxy refuses the credentials: {_CHECK_CREDENTIALS}"
 _TIMEOUT: Final = "MLFLOW_HTTP_REQUEST_TIMEOUT"
 _FILE_TIMEOUT_S: Final = 600
 _ENVIRONMENT: Final = {
@@ -112,19 +119,25 @@ def translated(error: Exception, failing: str, uri: str) -> ModelRejected | Unav
     if error.error_code in NOT_THERE:
         advice = " - `heimdall model list` shows the versions" if "Model Version" in error.message else ""
         return ModelRejected(f"the registry refuses: {_quoted(error.message)}{advice}")
-    return Unavailable(f"{failing}: {_brief(error)}{_server_remedy(error.message, uri)}")
+    return Unavailable(f"{failing}: {_brief(error)}{_server_remedy(error, uri)}")
 
 
-def _server_remedy(message: str, uri: str) -> str:
+def _server_remedy(error: Any, uri: str) -> str:
     """Return a hint to append to an error of a request to MLflow's server, or else an empty string."""
+    message = error.message
     if "Invalid Host header" in message:
         return _ALLOW_HOST
+    if uri.startswith("http") and _REFUSED_LOGIN.search(f"{error.error_code}: {message}"):
+        return _REFUSES_CREDENTIALS
+    # MLflow's client drops the status of a JSON answer.
+    if isinstance(error, load_mlflow().exceptions.RestException) and "error_code" not in error.json:
+        return f" - this answer is not MLflow's own, so a proxy may refuse the credentials: {_CHECK_CREDENTIALS}"
     if not (message.startswith("API request to ") and uri.startswith("http")):
         return ""
     try:
         address = parse_url(uri).host_port_subcomponent
-    except ValueError as error:
-        return f" - the tracking URI {error}"
+    except ValueError as fault:
+        return f" - the tracking URI {fault}"
     return f" - check that MLflow runs at {address}, or correct HEIMDALL_MLFLOW_TRACKING_URI or --tracking-uri"
 
 
@@ -135,6 +148,8 @@ def _remedy(error: Exception) -> str:
             " - the client library for that artifact store is missing: install it (for s3://, install Heimdall's "
             "extra `s3`)"
         )
+    if _REFUSED_LOGIN.search(str(error)):
+        return _REFUSES_CREDENTIALS
     if "credential" in f"{type(error).__name__} {error}".lower():
         return (
             " - the artifact store needs credentials: provide them on this machine, through its client's environment "

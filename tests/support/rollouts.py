@@ -47,7 +47,7 @@ class MlflowInMemory:
 
     def get_registered_model(self, _: str) -> Any:
         """Return the model with its aliases."""
-        return SimpleNamespace(aliases=dict(self.aliases), tags={})
+        return SimpleNamespace(aliases=dict(self.aliases), tags={}, latest_versions=[])
 
     def search_model_versions(self, _: str) -> list[Any]:
         """Return all versions."""

@@ -65,12 +65,7 @@ def load_version(directory: Path, record: VersionRecord, options: LoadOptions) -
     """
     path = directory / MODEL_NAME
     digest = file_digest(path)
-    if record.digest is None:
-        raise ModelRejected(
-            "the version has no tag heimdall.digest, so its files cannot be verified: "
-            f"register it with `heimdall model register models:/{record.name}/{record.version}`"
-        )
-    if digest != record.digest:
+    if digest != record.required_digest():
         raise ModelRejected(
             f"the digest of {MODEL_NAME} is {digest}, but the registry records {record.digest}: register the file again"
         )

@@ -27,15 +27,13 @@ PREVIOUS_TAG: Final = "heimdall.previous"
 SERVED_TAG: Final = "heimdall.served"
 """Registry tag that records the order in which model versions were in production.
 
-The value is a sequence number. The most recent production version has the highest number.
+The value is a sequence number. The most recent production version has the highest number. Workers write it too, because
+the alias may be moved without `heimdall ctl`.
 """
 FAILED_TAG: Final = "heimdall.failed"
 """Tag that marks a version as rolled back. Its value is the reason."""
 ROLLBACK_TAG: Final = "heimdall.rollback.v1"
-"""Tag that holds a failed version's full `Rollback` record as JSON, including the time.
-
-Workers write only this tag and `FAILED_TAG`.
-"""
+"""Tag that holds a failed version's full `Rollback` record as JSON, including the time."""
 SOURCE_TAG: Final = "heimdall.source"
 """Tag that holds the URI of the MLflow model from which a version was registered."""
 TRAINING_RUN_TAG: Final = "heimdall.training_run"
@@ -120,6 +118,19 @@ class VersionRecord:
         """Whether the version was rolled back."""
         return FAILED_TAG in self.tags
 
+    def required_digest(self) -> str:
+        """Return the digest, without which no version serves.
+
+        Raises:
+            ModelRejected: the version has none, as it was registered with MLflow alone.
+        """
+        if self.digest is None:
+            raise ModelRejected(
+                "the version has no tag heimdall.digest, so its files cannot be verified: "
+                f"register it with `heimdall model register models:/{self.name}/{self.version}`"
+            )
+        return self.digest
+
     @property
     def training_run(self) -> str | None:
         """ID of the MLflow run that trained this model version, if known.
@@ -138,11 +149,13 @@ class RegistryView:
         aliases: the version in each role.
         records: the entry of each version that an alias or the tag `heimdall.previous` refers to.
         paused: who paused the fleet and why, or None if it is not paused.
+        passed_over: a sentence for each version that has a stage or alias which looks like a role, but gives it none.
     """
 
     aliases: Mapping[str, str]
     records: Mapping[str, VersionRecord]
     paused: str | None = None
+    passed_over: tuple[str, ...] = ()
 
 
 def plan_rollout(view: RegistryView) -> Rollout[VersionRecord]:
@@ -227,9 +240,8 @@ def describe(rollout: Rollout[VersionRecord]) -> str:
 def _primary(view: RegistryView) -> VersionRecord:
     record = view.records.get(view.aliases.get(PRODUCTION, ""))
     if record is None:
-        raise ModelRejected(
-            f"no model version has the alias `{PRODUCTION}`: set it with `heimdall ctl promote VERSION`"
-        )
+        missing = f"no model version has the alias `{PRODUCTION}`: set it with `heimdall ctl promote VERSION`"
+        raise ModelRejected("; ".join([missing, *view.passed_over]))
     if not record.failed:
         return record
     previous = version_before(view)

@@ -6,6 +6,7 @@ If a change fails, the previous versions keep serving.
 import asyncio
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NoReturn
 
@@ -18,6 +19,8 @@ from worker.errors import Unavailable
 from worker.rollout.failures import FailedVersions
 from worker.rollout.plan import (
     PRODUCTION,
+    SERVED_TAG,
+    RegistryView,
     Rollout,
     VersionRecord,
     describe,
@@ -92,23 +95,20 @@ class Installer:
         await self._remember(served)
         return failed
 
-    async def install_last_known(self, *, otherwise: VersionRecord | None = None) -> None:
-        """Load fallback models at start-up, when the versions that the registry specifies are unavailable.
+    async def install_last_known(self) -> None:
+        """Fall back to the versions that were last saved to disk, if there are any."""
+        if (plan := await self._last_known()) is not None:
+            await self.install_fallback(plan)
 
-        The versions last saved to disk are tried first. The argument `otherwise` is the version to try if that fails.
-        """
-        for plan in (await self._last_known(), Rollout(otherwise) if otherwise else None):
-            if plan is None:
-                continue
-            try:
-                failed = await self.install(plan)
-            except (HeimdallError, OSError) as error:
-                log.warning("model.no_last_known", version=plan.primary.version, error=str(error))
-            else:
-                refused = {record.version: str(error) for record, error in failed}
-                log.warning("model.serving_last_known", version=plan.primary.version, refused=refused)
-            if self._models.current is not None:  # Even if it could not be kept for the next start.
-                return
+    async def install_fallback(self, plan: Rollout[VersionRecord]) -> None:
+        """Try to serve other versions than the registry specifies, and log how that ended."""
+        try:
+            failed = await self.install(plan)
+        except (HeimdallError, OSError) as error:
+            log.warning("model.no_last_known", version=plan.primary.version, error=str(error))
+        else:
+            refused = {record.version: str(error) for record, error in failed}
+            log.warning("model.serving_last_known", version=plan.primary.version, refused=refused)
 
     def drop(self, version: ModelVersion) -> None:
         """Remove a failed canary or shadow from service.
@@ -174,6 +174,8 @@ class Swapper:
         self._rolled_back: dict[str, Rollback] = {}
         self._previous: VersionRecord | None = None
         self._restart_window_s = 0.0
+        self._recorded: str | None = None
+        self._passed_over: tuple[str, ...] = ()
         self.trouble = ""
         """Error message of the last synchronisation with the registry, or an empty string if it succeeded."""
 
@@ -210,6 +212,9 @@ class Swapper:
         within the last 1.5 polling intervals. `interval` is the polling interval in seconds.
         """
         self._restart_window_s = _SPREAD[1] * interval
+        with suppress(Unavailable):  # After a restart, the registry need not be told again.
+            kept = (await asyncio.to_thread(self._source.cache.last_known)).primary
+            self._recorded = kept.version if SERVED_TAG in kept.tags else None
         wait = wait_random_exponential(multiplier=1.0, max=MAX_BACKOFF_S)
         await AsyncRetrying(wait=wait, retry=retry_if_result(lambda serves: not serves))(self._try_first)
 
@@ -253,7 +258,7 @@ class Swapper:
             again: retry versions that were refused before, or that other workers have reported as failed.
 
         Returns:
-            A description of what serves.
+            A description of what serves, and of the stages and aliases that are passed over.
 
         Raises:
             ModelRejected: a version was rejected. Its predecessor keeps serving, and the other roles are updated.
@@ -279,7 +284,7 @@ class Swapper:
                 raise Unavailable(f"reading the registry failed unexpectedly: {error!r}") from error
             else:
                 self.trouble = ""
-                return description
+                return "; ".join([description, *self._passed_over])
             finally:
                 self._source.release(at_once=again)
                 registry_seen = self._named is not None  # False if it has been down since start-up.
@@ -343,11 +348,17 @@ class Swapper:
         self._rolled_back = {rollback.version: rollback for rollback in rollbacks_in(view)}
         self._named = planned_parts(view) or dict(view.aliases)
         self._previous = version_before(self.failures.marked(view))
+        self._passed_over = view.passed_over
         cache = self._source.cache
         starting_without_production = self._models.current is None and view.aliases.get(PRODUCTION) not in view.records
         if starting_without_production and await asyncio.to_thread(cache.confirmed_within, self._restart_window_s):
             await self._installer.install_last_known()  # After a quick restart, serve what running workers serve.
-        plan = plan_rollout(self.failures.marked(view))
+        try:
+            plan = plan_rollout(self.failures.marked(view))
+        except ModelRejected:
+            if self._models.current is None and view.aliases.get(PRODUCTION) in view.records:
+                await self._install_predecessor(view)
+            raise
         if expect is not None and plan.primary.version != expect:
             raise ModelRejected(
                 f"the command expects version {expect} in production, but the registry names version "
@@ -359,9 +370,13 @@ class Swapper:
             failed = await self._installer.install(plan)
         except ModelRejected:
             if before is None:  # A starting worker has no version to keep, so it needs a fallback.
-                await self._installer.install_last_known(otherwise=version_before(view))
+                await self._installer.install_last_known()
+            if self._models.current is None:
+                await self._install_predecessor(view)
             raise
         await asyncio.to_thread(cache.confirm)
+        if expect is None:  # Otherwise `heimdall ctl` may still undo the promotion. The next poll records it.
+            await self._record_served(plan.primary.version)
         if failed:
             await self._raise_refused(failed)
         if self._models.current is before:  # With `expect`, a poll may have made the change that the caller ordered.
@@ -369,6 +384,27 @@ class Swapper:
         self._metrics.swaps.labels("succeeded").inc()
         self._metrics.up_reloads.inc()
         return describe(plan)
+
+    async def _install_predecessor(self, view: RegistryView) -> None:
+        """Fall back to the version before production. MLflow names none if the alias was moved there."""
+        previous = version_before(view) or await asyncio.to_thread(
+            self._source.registry.last_served, view.aliases[PRODUCTION]
+        )
+        if previous is not None:
+            await self._installer.install_fallback(Rollout(previous))
+
+    async def _record_served(self, version: str) -> None:
+        """Note in the registry that a version serves as production, so that starting workers can fall back to it.
+
+        It is tried once for each change, because a worker may lack the permission.
+        """
+        if version == self._recorded:
+            return
+        self._recorded = version
+        try:
+            await asyncio.to_thread(self._source.registry.note_served, version)
+        except HeimdallError as error:
+            log.warning("model.not_recorded", version=version, error=str(error))
 
     async def _raise_refused(self, failed: Refused) -> NoReturn:
         """Raise an error that lists the canary or shadow versions that could not be loaded.

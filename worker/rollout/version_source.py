@@ -118,6 +118,7 @@ class VersionSource:
         return replace(matches[0], record=record) if matches else None
 
     def _fetch_and_load(self, record: VersionRecord) -> ModelVersion:
+        record.required_digest()  # Before the download: files out of reach would pass for an outage of the registry.
         with self.cache.files(record) as directory:
             if self._closed:
                 raise Unavailable("the worker is stopping: no more versions are loaded")

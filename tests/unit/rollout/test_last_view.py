@@ -1,4 +1,5 @@
 import json
+from dataclasses import replace
 
 import pytest
 
@@ -57,3 +58,19 @@ def test_view_is_cached_in_memory_without_a_writable_disk(tmp_path):
         assert seen.at("one") is None
         seen.keep("one", VIEW)
         assert seen.at("one") == VIEW
+
+
+def test_snapshot_keeps_its_format_for_workers_that_share_the_folder(file):
+    """Up to 0.9.0, a worker ignores a view that has other fields, and would then forget a pause."""
+    LastView(file).keep("two", replace(VIEW, passed_over=("a mark",)))
+    assert set(json.loads(file.read_text())["view"]) == {"aliases", "records", "paused"}
+    assert LastView(file).at("two").passed_over == ("a mark",)
+
+
+def test_snapshot_of_an_earlier_release_serves_only_in_an_outage(file):
+    """It knows the pause, but not the marks that are passed over."""
+    document = json.loads(file.read_text())
+    del document["passed_over"]
+    file.write_text(json.dumps(document))
+    assert LastView(file).latest() == VIEW
+    assert LastView(file).at("one") is None

@@ -565,3 +565,51 @@ def test_reading_a_model_asks_for_no_other_run_of_its_experiment(registry, model
         assert sent == {best}
     registry.metrics_of_logged(f"runs:/{run}/best")
     assert sent == {best, last}
+
+
+def test_marks_that_give_no_role_are_named(registry, model):
+    """A stage or alias on the version that has the role anyway is no news."""
+    first, second = registry.register(model, alias="production"), without_alias(registry, model)
+    move_to_stage(registry, first, "Production")
+    registry._client().set_registered_model_alias(registry._name, "PRODUCTION", first)
+    assert registry.view().passed_over == ()
+    move_to_stage(registry, second, "Production")
+    registry._client().set_registered_model_alias(registry._name, "Canary", second)
+    view = registry.view()
+    assert view.aliases == {"production": first}
+    assert [mark.partition(",")[0] for mark in view.passed_over] == [
+        f"version {second} has the alias `Canary`",
+        f"version {second} has the stage Production",
+    ]
+
+
+def test_the_version_that_served_last_is_found(registry, model):
+    """The order of serving counts, not that of registering. A failed version does not."""
+    first, second, third = (without_alias(registry, model) for _ in range(3))
+    assert registry.last_served(besides=third) is None
+    for version in (second, first, third):
+        registry.note_served(version)
+    assert (registry.last_served(besides=third).version, registry.last_served(besides=third).alias) == (
+        first,
+        "production",
+    )
+    registry.mark_failed(first, "bad")
+    assert registry.last_served(besides=third).version == second
+
+
+@pytest.mark.parametrize("status", [401, 403])
+@pytest.mark.parametrize("body", [b"No entry", b'{"message": "No entry"}', b'{"error_code": "PERMISSION_DENIED"}'])
+def test_a_refused_login_is_blamed_on_the_credentials(status, body):
+    """MLflow and its proxies refuse in plain text or in JSON. The address is right in either case."""
+
+    class Refusing(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(status)
+            self.end_headers()
+            self.wfile.write(body)
+
+    with HTTPServer(("127.0.0.1", 0), Refusing) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        with pytest.raises(Unavailable, match="refuses? the credentials: check MLFLOW_TRACKING_USERNAME"):
+            Registry(f"http://127.0.0.1:{server.server_port}", "m").view()
+        server.shutdown()

@@ -36,6 +36,8 @@ class Registry:
     takes_marks: bool = True
     marks: list = field(default_factory=list)
     last: RegistryView | None = None
+    noted: list = field(default_factory=list)
+    passed_over: tuple = ()
 
     def last_view(self):
         """Return the registry snapshot that would be cached on disk."""
@@ -61,7 +63,7 @@ class Registry:
         if production is not None:
             named.add(production.tags.get(PREVIOUS_TAG, ""))
         records = {version: found for version, found in self.records.items() if version in named}
-        return RegistryView(dict(self.aliases), records, self.paused)
+        return RegistryView(dict(self.aliases), records, self.paused, self.passed_over)
 
     def find(self, version):
         """Return a record."""
@@ -69,6 +71,17 @@ class Registry:
 
     def close(self):
         """Do nothing."""
+
+    def note_served(self, version):
+        """Record that a version serves, unless the registry is read-only."""
+        self.noted.append(version)
+        if not self.takes_marks:
+            raise Unavailable("the registry takes no marks")
+
+    def last_served(self, besides):
+        """Return the sound version that was noted last."""
+        sound = [self.records[version] for version in self.noted if version != besides]
+        return next((found for found in reversed(sound) if not found.failed), None)
 
     def mark_failed(self, version, reason, at):
         """Tag a version as failed, unless the registry is down or read-only."""
@@ -803,3 +816,53 @@ async def test_reload_succeeds_if_a_poll_already_applied_the_promotion():
     world.registry.aliases = {"production": "2"}
     await world.swapper.sync(again=False)
     assert await world.swapper.sync("2") == "production 2"
+
+
+@pytest.mark.parametrize("moved_to", [replace(V3, digest=None), replace(V3, tags={FAILED_TAG: "bad"})])
+async def test_startup_falls_back_to_what_served_last_if_the_alias_was_moved_in_mlflow(moved_to):
+    """MLflow sets no predecessor. The files of a version without a digest need not even be within reach."""
+    running = World(production=V1)
+    await running.swapper.sync()
+    running.registry.point(production=V2)
+    await running.swapper.sync(again=False)
+    running.registry.point(production=moved_to)
+    starting = World()
+    vars(starting.registry).update(vars(running.registry))
+    starting.cache.refused["3"] = Unavailable("the files are on somebody's laptop")
+    with capture_logs() as logs:
+        await asyncio.wait_for(starting.swapper.first(), 5)
+    assert starting.serving == ("2", None, None)
+    assert "model.serving_last_known" in [entry["event"] for entry in logs]
+    assert starting.swapper.trouble
+    assert starting.registry.noted == ["1", "2"]
+
+
+async def test_serving_is_recorded_once_and_may_be_refused():
+    """A worker that may only read the registry serves all the same, and does not try again at each poll."""
+    world = World(production=V1)
+    world.registry.takes_marks = False
+    with capture_logs() as logs:
+        for _ in range(3):
+            await world.swapper.sync(again=False)
+    assert world.registry.noted == ["1"]
+    assert [entry["event"] for entry in logs].count("model.not_recorded") == 1
+    assert not world.swapper.trouble
+
+
+async def test_a_promotion_that_may_be_undone_is_not_recorded_yet():
+    """Otherwise a later rollback would choose a version that the fleet has refused."""
+    world = World(production=V1)
+    await world.swapper.sync()
+    world.registry.point(production=V2)
+    await world.swapper.sync("2")
+    world.registry.point(production=V1)
+    await world.swapper.sync()
+    assert world.registry.noted == ["1"]
+
+
+async def test_reload_names_what_it_passes_over():
+    """The operator may have meant that version."""
+    world = World(production=V1)
+    await world.swapper.sync()
+    world.registry.passed_over = ("version 2 has a stage",)
+    assert await world.swapper.sync() == "version 1 is already serving; version 2 has a stage"

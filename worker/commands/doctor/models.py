@@ -36,6 +36,8 @@ async def examine_models(settings: Settings) -> Findings:
             return
         yield REGISTRY.well("answer", f"the registry has the model {settings.model_name}")
         yield _roll_out(view)
+        for mark in view.passed_over:
+            yield REGISTRY.note("marks", mark, "give the version its role with `heimdall ctl`, or remove that mark")
         if PRODUCTION in view.aliases:
             yield await _tagging(registry, view.aliases[PRODUCTION])
         for alias, version in view.aliases.items():

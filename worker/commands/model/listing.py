@@ -62,7 +62,10 @@ class ListedVersion(BaseModel):
 
 
 class Listing(BaseModel):
-    """The output of `heimdall model list --json`. `warnings` names the workers missing from the statistics."""
+    """The output of `heimdall model list --json`.
+
+    `warnings` names the stages and aliases that workers pass over, and the workers missing from the statistics.
+    """
 
     name: str
     versions: list[ListedVersion]
@@ -79,7 +82,8 @@ def list_versions(tracking_uri: str, name: str, amqp_url: str) -> Listing:
     registry = Registry(tracking_uri, name, with_metrics=False)
     view, records = registry.view(), registry.records()
     fleet = fleet_figures(amqp_url, name)
-    return Listing(name=name, versions=[_listed(record, view, fleet) for record in records], warnings=fleet.warnings)
+    versions = [_listed(record, view, fleet) for record in records]
+    return Listing(name=name, versions=versions, warnings=[*view.passed_over, *fleet.warnings])
 
 
 def _listed(record: VersionRecord, view: RegistryView, fleet: FleetFigures) -> ListedVersion:

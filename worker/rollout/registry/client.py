@@ -131,6 +131,12 @@ class Registry:
         """Record in the registry that the workers now run this model version in production."""
         self._ask(lambda: self._note_served(version))
 
+    def last_served(self, besides: str) -> VersionRecord | None:
+        """Return the version that served last and has not failed, other than `besides`. Raises as `view` does."""
+        ranks = {record.version: served_rank(record.tags) for record in self.records() if not record.failed}
+        served = [version for version, rank in ranks.items() if rank and version != besides]
+        return self.find(alias=PRODUCTION, version=max(served, key=ranks.__getitem__)) if served else None
+
     def try_tagging(self, version: str) -> None:
         """Check for permission to set tags, by rewriting a version's digest tag.
 
@@ -288,7 +294,7 @@ class Registry:
             previous_record = self._find_if_exists(previous)
             if previous_record is not None:
                 records[previous] = previous_record
-        return RegistryView(parts, records, model.tags.get(PAUSED_TAG))
+        return RegistryView(parts, records, model.tags.get(PAUSED_TAG), tuple(_passed_over(model, parts)))
 
     def _staged(self) -> str | None:
         """Return the newest version in the stage Production, for registries that use stages instead of aliases."""
@@ -417,6 +423,23 @@ class Registry:
             raise
 
 
+def _passed_over(model: Any, parts: dict[str, str]) -> Iterator[str]:
+    """Yield a sentence for each mark of a registered model that seems to give a version a role, but does not."""
+    marks = [
+        (str(version), f"the alias `{alias}`", alias.lower(), f"workers read only `{alias.lower()}`, in lower case")
+        for alias, version in model.aliases.items()
+        if alias.lower() in PARTS
+    ]
+    marks += [
+        (str(latest.version), f"the stage {_STAGE}", PRODUCTION, f"the alias `{PRODUCTION}` takes precedence")
+        for latest in model.latest_versions or ()
+        if latest.current_stage == _STAGE
+    ]
+    for version, mark, role, reason in marks:
+        if parts.get(role) != version:
+            yield f"version {version} has {mark}, but does not serve as {role}, because {reason}"
+
+
 def _shortened(reason: str) -> str:
     return reason if len(reason) <= _MAX_REASON else f"{reason[:_MAX_REASON]}…"
 
@@ -448,6 +471,11 @@ def _answer(registry: Registry, call: str, arguments: Line) -> Any:
             return {version: registry.metrics_of_version(version) for version in arguments["versions"]}
         case "fetch":
             registry.fetch(VersionRecord(**arguments["record"]), Path(arguments["directory"]))
+        case "last_served":
+            record = registry.last_served(**arguments)
+            return asdict(record) if record else None
+        case "note_served":
+            registry.note_served(**arguments)
         case "mark_failed":
             registry.mark_failed(**arguments)
         case "try_tagging":

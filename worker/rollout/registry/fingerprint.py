@@ -173,7 +173,13 @@ class LastView:
     def _write(self) -> None:
         if self._file is None or self._fingerprint is None or self._view is None:
             return
-        document = {"stamp": self._fingerprint, "view": asdict(self._view), "lacks_metrics": self._lacks_metrics}
+        view = asdict(self._view)
+        document = {
+            "stamp": self._fingerprint,
+            "passed_over": view.pop("passed_over"),  # Up to 0.9.0, workers ignore a view with a field they lack.
+            "view": view,
+            "lacks_metrics": self._lacks_metrics,
+        }
         with suppress(OSError):
             self._file.parent.mkdir(0o700, parents=True, exist_ok=True)
             write_whole(self._file, orjson.dumps(document), mode=0o600)
@@ -183,9 +189,11 @@ class LastView:
             return
         with suppress(OSError, ValueError, TypeError, LookupError):  # None yet, or damaged.
             document = orjson.loads(self._file.read_bytes())
-            view = parse_view(document["view"])
-            if asdict(view) == document["view"]:  # Another release may not have read all fields.
-                self._fingerprint, self._view = document["stamp"], view
+            fields = document["view"] | {"passed_over": tuple(document.get("passed_over", ()))}
+            view = parse_view(fields)
+            if asdict(view) == fields:  # Another release may not have read all fields.
+                # A snapshot of 0.9.0 or earlier still serves in an outage, but must not pass for current.
+                self._fingerprint, self._view = document["stamp"] if "passed_over" in document else None, view
                 self._lacks_metrics = bool(document.get("lacks_metrics"))  # Up to 0.6.0, a snapshot always had them.
 
 
@@ -196,4 +204,4 @@ def parse_view(document: Mapping[str, Any]) -> RegistryView:
         TypeError, LookupError: the document has the wrong structure.
     """
     records = {version: VersionRecord(**record) for version, record in document["records"].items()}
-    return RegistryView(document["aliases"], records, document["paused"])
+    return RegistryView(document["aliases"], records, document["paused"], tuple(document["passed_over"]))

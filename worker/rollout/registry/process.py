@@ -108,6 +108,15 @@ class RegistryProcess:
         """
         self._ask("mark_failed", self._look_s, version=version, reason=reason, at=at)
 
+    def note_served(self, version: str) -> None:
+        """Record that a version is the latest to serve as production. Raises the same errors as `mark_failed`."""
+        self._ask("note_served", self._look_s, version=version)
+
+    def last_served(self, besides: str) -> VersionRecord | None:
+        """Return the version that served last and has not failed, other than `besides`. Raises as `find` does."""
+        record = self._ask("last_served", self._look_s, besides=besides)
+        return VersionRecord(**record) if record else None
+
     def try_tagging(self, version: str) -> None:
         """Check that the user may set tags on a version. Raises the same errors as `mark_failed`."""
         self._ask("try_tagging", self._look_s, version=version)

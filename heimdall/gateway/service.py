@@ -177,7 +177,11 @@ class Gateway:
     async def _ask_unless_overloaded(self, submission: Submission, job: JobMessage) -> RawReply:
         """Like `_ask`, but refuse the job if its answer would come too late."""
         backlog, timeout_s = self._backlog, submission.timeout_s
-        asker = Asker(submission.caller_key, timeout_s, submission.request.headers.get("user-agent", ""))
+        headers = submission.request.headers
+        # With a key, a caller can collect the result after a 504 or a hang-up, so a late answer is still of use.
+        may_collect = "idempotency-key" in headers and not submission.query.expire
+        useful_s = max(timeout_s, self.options.timeout_s) if may_collect else timeout_s
+        asker = Asker(submission.caller_key, useful_s, headers.get("user-agent", ""))
         if excess_s := backlog.excess_s(asker, time.monotonic()):
             self._refused += 1
             problem = GatewayProblem("too_many_requests", _OVERLOADED, reason="overloaded")
@@ -189,7 +193,7 @@ class Gateway:
         try:
             return await self._ask(submission.caller, job, timeout_s)
         except asyncio.CancelledError:
-            backlog.abandoned(asker, job.correlation_id, time.monotonic(), has_hung_up=True)
+            backlog.abandoned(asker, job.correlation_id, time.monotonic(), has_hung_up=not may_collect)
             raise
         except HeimdallError as error:
             if isinstance(error, LocalizationTimeout) and error.confirmed:

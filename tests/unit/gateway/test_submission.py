@@ -138,3 +138,17 @@ async def test_timeout_advises_expire_where_it_can_help(
     answer = await post(json=ARRIVALS, params={"expire": expire})
     assert answer.status_code == 504
     assert ("?expire=true" in answer.json()["detail"]) is is_advised
+
+
+@pytest.mark.usefixtures("ask")
+@pytest.mark.parametrize(
+    ("headers", "query", "is_patient"),
+    [({}, {}, False), ({"Idempotency-Key": "k"}, {}, True), ({"Idempotency-Key": "k"}, {"expire": True}, False)],
+)
+async def test_a_result_that_can_be_collected_is_judged_by_the_gateways_timeout(
+    monkeypatch: pytest.MonkeyPatch, headers: dict, query: dict, *, is_patient: bool
+) -> None:
+    """Behind a backlog of 5 s, a request with `timeout_s=1` is refused only if a late answer is useless."""
+    monkeypatch.setattr("heimdall.gateway.backlog.Backlog.excess_s", lambda _, asker, __: max(5 - asker.timeout_s, 0))
+    answer = await post(json=ARRIVALS, headers=headers, params=query | {"timeout_s": 1})
+    assert answer.status_code == (200 if is_patient else 429)

@@ -14,7 +14,7 @@ from tests.support.station import Station
 pytestmark = pytest.mark.slow
 
 WORKER, OWN_CLIENT, CLIENT, LOOK_UP, RELOAD, SWAP = blocks("README.md")
-(SHOWN,) = re.findall(r"```json\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+_, SHOWN = re.findall(r"```json\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
 
 
 def test_readme_commands_get_a_reply_from_a_worker_and_swap_its_model(own_station: Station, tmp_path: Path) -> None:

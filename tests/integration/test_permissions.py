@@ -125,6 +125,7 @@ ACTIONS: dict[str, Amqp] = {
     "declare an exchange": lambda channel, _: channel.exchange_declare("heimdall.another"),
     "declare and consume a queue named by the broker": lambda channel, _: own_queue(channel),
     "declare and consume heimdall.reply.client.x": lambda channel, _: own_queue(channel, "heimdall.reply.client.x"),
+    "declare and consume heimdall.reply.operator.x": lambda channel, _: own_queue(channel, "heimdall.reply.operator.x"),
     "declare heimdall.reply.somebody.x": lambda channel, _: own_queue(channel, "heimdall.reply.somebody.x"),
     "receive direct replies": lambda channel, _: channel.basic_consume(DIRECT_REPLY_TO, lambda *_: None, auto_ack=True),
     "follow heimdall.events": follow("heimdall.events", "localization.*"),

@@ -45,9 +45,9 @@ spec:
   vhost: /
   userReference: { name: heimdall-operator }
   permissions:
-    configure: ^amq\.gen-.*$
+    configure: ^(amq\.gen-.*|heimdall\.reply\.operator\.[^.]+)$
     write: ^(heimdall\.(iq|control)|amq\.gen-.*)$
-    read: ^(heimdall\.(dead|unrouted|events)|amq\.gen-.*)$
+    read: ^(heimdall\.(dead|unrouted|events)|amq\.gen-.*|heimdall\.reply\.operator\.[^.]+)$
   rabbitmqClusterReference: { name: rabbitmq }
 ---
 apiVersion: rabbitmq.com/v1beta1

@@ -17,6 +17,7 @@ from heimdall.errors import HeimdallError, ModelRejected
 from heimdall.wire.control import Rollback
 from worker.errors import Unavailable
 from worker.rollout.failures import FailedVersions
+from worker.rollout.installer import Installer, Refused
 from worker.rollout.plan import (
     PRODUCTION,
     SERVED_TAG,
@@ -29,123 +30,16 @@ from worker.rollout.plan import (
     rollbacks_in,
     version_before,
 )
+from worker.rollout.start_up import StartUp
 from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models, ModelVersion
 from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)
 
-Refused = list[tuple[VersionRecord, HeimdallError]]
-"""Versions that could not be loaded, each with its error."""
-
 MAX_BACKOFF_S: Final = 30.0
 _SPREAD: Final = (0.5, 1.5)
 """Range of the random factor applied to the polling interval, so that workers do not all poll at once."""
-
-
-class Installer:
-    """Loads the versions of a planned rollout and puts them into service. Calls must not overlap.
-
-    Args:
-        models: holds the serving versions.
-        failures: failed versions, which must not be installed again.
-    """
-
-    def __init__(self, source: VersionSource, models: Models, failures: FailedVersions) -> None:
-        self._source = source
-        self._models = models
-        self._failures = failures
-        self._remembered: Rollout[VersionRecord] | None = None
-        self.at_fault = False
-        """Whether the production model has failed and is still waiting to be replaced.
-
-        While this is True, the next set of model versions is installed even if it equals the current set.
-        """
-
-    async def install(self, plan: Rollout[VersionRecord]) -> Refused:
-        """Load the versions of a planned rollout, and make them the serving versions.
-
-        Returns:
-            Any canary or shadow that failed to load, with its error.
-
-        Raises:
-            ModelRejected, Unavailable: production cannot be loaded; see `VersionSource.version`.
-            OSError: the rollout cannot be saved to disk. The versions are serving nevertheless.
-        """
-        failed: Refused = []
-        primary = await self._source.version(plan.primary, self._models.current)
-        optional = [await self._load_optional(plan.canary, failed), await self._load_optional(plan.shadow, failed)]
-        # Loading can take minutes. The plan must not reinstate a version that has failed in the meantime.
-        if (reason := self._failures.reason(primary.label)) is not None:
-            raise ModelRejected(f"the production version {primary.label} failed during the change: {reason}")
-        if self.at_fault:  # Failures are counted per object, so a copy gives a retried version a clean record.
-            primary = replace(primary)
-        canary, shadow = (
-            version if version and self._failures.reason(version.label) is None else None for version in optional
-        )
-        weight, expects_change = (plan.canary_weight, plan.expects_change) if canary else (0.0, False)
-        rollout = Rollout(primary, canary, weight, shadow, expects_change)
-        served = Rollout(
-            plan.primary, plan.canary if canary else None, weight, plan.shadow if shadow else None, expects_change
-        )
-        if self.at_fault or self._models.current != rollout:
-            self.at_fault = False
-            self._models.replace(rollout)
-            log.info("model.serving", rollout=describe(served), digest=primary.digest)
-        await self._remember(served)
-        return failed
-
-    async def install_last_known(self) -> None:
-        """Fall back to the versions that were last saved to disk, if there are any."""
-        if (plan := await self._last_known()) is not None:
-            await self.install_fallback(plan)
-
-    async def install_fallback(self, plan: Rollout[VersionRecord]) -> None:
-        """Try to serve other versions than the registry specifies, and log how that ended."""
-        try:
-            failed = await self.install(plan)
-        except (HeimdallError, OSError) as error:
-            log.warning("model.no_last_known", version=plan.primary.version, error=str(error))
-        else:
-            refused = {record.version: str(error) for record, error in failed}
-            log.warning("model.serving_last_known", version=plan.primary.version, refused=refused)
-
-    def drop(self, version: ModelVersion) -> None:
-        """Remove a failed canary or shadow from service.
-
-        A failed production version is only flagged, and stays in place until the next rollout is installed.
-        """
-        self._models.drop(version)
-        current = self._models.current
-        if current is not None and current.primary is version:
-            self.at_fault = True
-
-    async def _load_optional(self, record: VersionRecord | None, failed: Refused) -> ModelVersion | None:
-        """Load a canary or shadow version. On failure, append the error to `failed` and return None."""
-        if record is None:
-            return None
-        try:
-            return await self._source.version(record, self._models.current)
-        except HeimdallError as error:
-            failed.append((record, error))
-            return None
-
-    async def _remember(self, served: Rollout[VersionRecord]) -> None:
-        """Save the current set of model versions to disk, unless the saved copy is up to date.
-
-        The saved copy can be outdated even without a model swap, if an earlier write failed or a canary model was
-        removed.
-        """
-        if self._remembered != served:
-            await asyncio.to_thread(self._source.cache.remember, served)
-            self._remembered = served
-
-    async def _last_known(self) -> Rollout[VersionRecord] | None:
-        try:
-            return await asyncio.to_thread(self._source.cache.last_known)
-        except Unavailable as error:
-            log.warning("model.no_last_known", error=str(error))
-            return None
 
 
 class Swapper:
@@ -173,9 +67,8 @@ class Swapper:
         self._named: dict[str, str] | None = None
         self._rolled_back: dict[str, Rollback] = {}
         self._previous: VersionRecord | None = None
-        self._restart_window_s = 0.0
-        self._recorded: str | None = None
-        self._passed_over: tuple[str, ...] = ()
+        self._view: RegistryView | None = None  # As last read, with the rollbacks that it did not show yet.
+        self._recorded: str | None = None  # The version of which the registry was last told that it serves.
         self.trouble = ""
         """Error message of the last synchronisation with the registry, or an empty string if it succeeded."""
 
@@ -208,27 +101,32 @@ class Swapper:
     async def first(self, interval: float = 0.0) -> None:
         """Load the initial model versions, retrying until a version is serving.
 
-        The last saved rollout is used if the registry is down. It is also used if the production alias has vanished
-        within the last 1.5 polling intervals. `interval` is the polling interval in seconds.
+        If the registry's versions are not to be had, `StartUp` chooses others. `interval` is the polling interval in
+        seconds.
         """
-        self._restart_window_s = _SPREAD[1] * interval
-        with suppress(Unavailable):  # After a restart, the registry need not be told again.
-            kept = (await asyncio.to_thread(self._source.cache.last_known)).primary
-            self._recorded = kept.version if SERVED_TAG in kept.tags else None
+        with suppress(Unavailable):  # After a restart, the registry need not be told again what serves.
+            saved = (await asyncio.to_thread(self._source.cache.last_known)).primary
+            self._recorded = saved.version if SERVED_TAG in saved.tags else None
+        start_up = StartUp(self._source, self._installer, self._models, restart_window_s=_SPREAD[1] * interval)
         wait = wait_random_exponential(multiplier=1.0, max=MAX_BACKOFF_S)
-        await AsyncRetrying(wait=wait, retry=retry_if_result(lambda serves: not serves))(self._try_first)
+        await AsyncRetrying(wait=wait, retry=retry_if_result(lambda serves: not serves))(self._try_first, start_up)
 
-    async def _try_first(self) -> bool:
+    async def _try_first(self, start_up: StartUp) -> bool:
         try:
             await self.sync()
-        except Unavailable:
-            if self._models.current is None:  # Otherwise it is loaded; only writing the state file failed.
-                async with self._lock:
-                    await self._stay_paused()
-                    await self._installer.install_last_known()
-        except ModelRejected:
-            pass  # Logged; the registry must be corrected.
+        except HeimdallError as error:  # Logged by `sync`.
+            async with self._lock:
+                await self._fall_back(start_up, error)
         return self._models.current is not None
+
+    async def _fall_back(self, start_up: StartUp, error: HeimdallError) -> None:
+        if self._models.current is not None:  # Only a canary, a shadow or the state file has failed.
+            return
+        if isinstance(error, Unavailable):
+            await self._stay_paused()
+            await start_up.serve_saved()
+        elif self._view is not None:
+            await start_up.serve_earlier(self._view)
 
     async def _stay_paused(self) -> None:
         """Keep a restarted worker paused if the cached registry snapshot says that all workers are paused.
@@ -284,7 +182,7 @@ class Swapper:
                 raise Unavailable(f"reading the registry failed unexpectedly: {error!r}") from error
             else:
                 self.trouble = ""
-                return "; ".join([description, *self._passed_over])
+                return description
             finally:
                 self._source.release(at_once=again)
                 registry_seen = self._named is not None  # False if it has been down since start-up.
@@ -342,56 +240,33 @@ class Swapper:
         await self.failures.mark()
 
     async def _sync(self, expect: str | None) -> str:
+        view = await self._read_registry()
+        plan = plan_rollout(view)
+        _check_expectation(plan, expect)
+        before = self._models.current
+        failed = await self._installer.install(plan)
+        await asyncio.to_thread(self._source.cache.confirm)
+        if expect is None:  # Otherwise `heimdall ctl` may still undo the promotion. The next poll records it.
+            await self._record_served(plan.primary.version)
+        if failed:
+            await self._raise_refused(failed)
+        if has_changed := self._models.current is not before:
+            self._metrics.swaps.labels("succeeded").inc()
+            self._metrics.up_reloads.inc()
+        # With `expect`, a poll may have made the change that the caller ordered.
+        serving = describe(plan) if has_changed or expect else f"version {plan.primary.version} is already serving"
+        return "; ".join([serving, *view.passed_over])
+
+    async def _read_registry(self) -> RegistryView:
+        """Read the registry, and take over its pause and its rollbacks. Return it with the pending rollbacks too."""
         await self._mark_failures()
         view = await asyncio.to_thread(self._source.registry.view)
         self._on_changed(view.paused)
         self._rolled_back = {rollback.version: rollback for rollback in rollbacks_in(view)}
         self._named = planned_parts(view) or dict(view.aliases)
-        self._previous = version_before(self.failures.marked(view))
-        self._passed_over = view.passed_over
-        cache = self._source.cache
-        starting_without_production = self._models.current is None and view.aliases.get(PRODUCTION) not in view.records
-        if starting_without_production and await asyncio.to_thread(cache.confirmed_within, self._restart_window_s):
-            await self._installer.install_last_known()  # After a quick restart, serve what running workers serve.
-        try:
-            plan = plan_rollout(self.failures.marked(view))
-        except ModelRejected:
-            if self._models.current is None and view.aliases.get(PRODUCTION) in view.records:
-                await self._install_predecessor(view)
-            raise
-        if expect is not None and plan.primary.version != expect:
-            raise ModelRejected(
-                f"the command expects version {expect} in production, but the registry names version "
-                f"{plan.primary.version}: check that the command and the worker use the same registry, and that "
-                "nobody else has changed it"
-            )
-        before = self._models.current
-        try:
-            failed = await self._installer.install(plan)
-        except ModelRejected:
-            if before is None:  # A starting worker has no version to keep, so it needs a fallback.
-                await self._installer.install_last_known()
-            if self._models.current is None:
-                await self._install_predecessor(view)
-            raise
-        await asyncio.to_thread(cache.confirm)
-        if expect is None:  # Otherwise `heimdall ctl` may still undo the promotion. The next poll records it.
-            await self._record_served(plan.primary.version)
-        if failed:
-            await self._raise_refused(failed)
-        if self._models.current is before:  # With `expect`, a poll may have made the change that the caller ordered.
-            return describe(plan) if expect else f"version {plan.primary.version} is already serving"
-        self._metrics.swaps.labels("succeeded").inc()
-        self._metrics.up_reloads.inc()
-        return describe(plan)
-
-    async def _install_predecessor(self, view: RegistryView) -> None:
-        """Fall back to the version before production. MLflow names none if the alias was moved there."""
-        previous = version_before(view) or await asyncio.to_thread(
-            self._source.registry.last_served, view.aliases[PRODUCTION]
-        )
-        if previous is not None:
-            await self._installer.install_fallback(Rollout(previous))
+        self._view = self.failures.marked(view)
+        self._previous = version_before(self._view)
+        return self._view
 
     async def _record_served(self, version: str) -> None:
         """Note in the registry that a version serves as production, so that starting workers can fall back to it.
@@ -416,6 +291,15 @@ class Swapper:
         await self._mark_failures()
         text = "; ".join(f"{record.alias} version {record.version}: {error}" for record, error in failed)
         raise ModelRejected(text) if refused else Unavailable(text)
+
+
+def _check_expectation(plan: Rollout[VersionRecord], expect: str | None) -> None:
+    if expect is not None and plan.primary.version != expect:
+        raise ModelRejected(
+            f"the command expects version {expect} in production, but the registry names version "
+            f"{plan.primary.version}: check that the command and the worker use the same registry, and that "
+            "nobody else has changed it"
+        )
 
 
 def _versions_by_role(rollout: Rollout[ModelVersion] | None) -> dict[str, str] | None:

@@ -610,6 +610,6 @@ def test_a_refused_login_is_blamed_on_the_credentials(status, body):
 
     with HTTPServer(("127.0.0.1", 0), Refusing) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        with pytest.raises(Unavailable, match="refuses? the credentials: check MLFLOW_TRACKING_USERNAME"):
+        with pytest.raises(Unavailable, match=r"refuses? the credentials: check MLFLOW_TRACKING_USERNAME"):
             Registry(f"http://127.0.0.1:{server.server_port}", "m").view()
         server.shutdown()

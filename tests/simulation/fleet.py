@@ -76,7 +76,8 @@ class _Worker:
         limits = ComputeLimits(canary_timeout_s=_PATIENCE_S)
         self._pipeline = Pipeline(models, settler, monitor, metrics, limits, cache=redis)
         claims = Claims(None, max_bytes=1, memory_bytes=1, timeout_s=1)
-        self.intake = Intake(claims, BatchPolicy(), self._pipeline.run, metrics, 1 << 20)
+        policy = BatchPolicy(max_wait=mix.window_s or 0.0, eager=mix.window_s is None)
+        self.intake = Intake(claims, policy, self._pipeline.run, metrics, 1 << 20)
 
     async def run(self):
         with closing(self._pipeline):

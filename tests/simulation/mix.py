@@ -24,6 +24,7 @@ class Mix:
         canary_weight: the percentage of the jobs that go to a canary as fast as production.
         load: the steady traffic, as a share of the capacity.
         is_greedy: whether a caller also keeps 40 calls going for each worker.
+        window_s: the workers' batching window, or None.
         faults: those of `FAULTS` that happen until `FAULTS_END_S`.
     """
 
@@ -39,6 +40,7 @@ class Mix:
     load: float = 0.5
     is_greedy: bool = False
     faults: tuple[str, ...] = ()
+    window_s: float | None = None
 
     @classmethod
     def draw(cls, seed):
@@ -59,6 +61,7 @@ class Mix:
             is_greedy=is_greedy,
             faults=tuple(fault for fault in FAULTS if choice([False, False, True])),
             is_warm_up_quick=choice([False, True]),
+            window_s=choice([0.005, 0.02, 0.1]) if seed % 2 else None,
         )
 
     @property

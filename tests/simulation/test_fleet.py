@@ -23,6 +23,7 @@ def test_properties_hold(mix):
 def test_seeds_cover_every_fault():
     """Otherwise, only the long run would meet it."""
     assert {fault for seed in SEEDS for fault in Mix.draw(seed).faults} == set(FAULTS)
+    assert {Mix.draw(seed).window_s is None for seed in SEEDS} == {False, True}
 
 
 @pytest.mark.slow

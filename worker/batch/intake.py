@@ -127,7 +127,7 @@ class Intake:
         """Count a batch's expired jobs. Only the urgent ones that arrived in time were shed by this worker."""
         expired = [ticket for ticket in batch.tickets if ticket.deadline < batch.started]
         if batch.is_urgent:
-            self._metrics.shed.inc(sum(ticket.arrival <= ticket.deadline for ticket in expired))
+            self._metrics.shed.inc(sum(ticket.urgent and ticket.arrival <= ticket.deadline for ticket in expired))
         busy_since = self._batcher.idle_at
         if batch.started > busy_since + _BUSY_S:  # More workers would not have saved jobs that expired in an outage.
             self._metrics.lately_given_up.add(sum(ticket.deadline > busy_since for ticket in expired))

@@ -8,15 +8,17 @@ so their lane aims at goodput, the rate of answers that arrive in time:
    left go first. The others wait until they expire, which takes no computation.
 3. The work in flight is limited by time, because a job cannot overtake work that has started.
 
+With a batching window, a lane waits for the window to close before it applies its rules. It then keeps the window's
+jobs together, unless that would make one late, or callers queue behind a backlog.
+
 This module does no I/O, and reads no clock. All times are seconds on one monotonic clock.
 """
 
 import math
-from bisect import insort
 from collections import deque
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from operator import attrgetter
 from statistics import median_low
 from typing import Final, Generic, TypeVar
@@ -26,10 +28,8 @@ from worker.batch.plan import BatchPolicy
 
 Item = TypeVar("Item")
 
-_HEAD_START_S: Final = 5.0
-"""In a shared lane, an urgent job overtakes the normal ones that arrived up to so many seconds before it."""
 _CALLERS_NEAR_S: Final = 60.0
-"""Seconds after an urgent job during which further ones are expected, so that normal batches are kept short."""
+"""Seconds after an urgent job during which further ones are expected, so that batches are kept short for them."""
 
 _SLICE_S: Final = 0.25
 """Work that an urgent batch may take. Two are in flight, which together take the promised 500 ms."""
@@ -191,7 +191,7 @@ class Lane(Generic[Item]):
 
 @dataclass(eq=False)
 class NormalLane(Lane[Item]):
-    """Batches jobs in order of arrival. With a batching window it also takes the urgent ones, with a head start.
+    """Batches jobs in order of arrival.
 
     Attributes:
         urgent_at: when the last job arrived in the urgent lane.
@@ -205,10 +205,7 @@ class NormalLane(Lane[Item]):
 
     def put(self, ticket: Ticket[Item]) -> None:
         """Add a waiting job."""
-        if ticket.urgent:
-            insort(self.waiting, ticket, key=_rank)
-        else:
-            self.waiting.append(ticket)
+        self.waiting.append(ticket)
 
     def keep(self, is_kept: Callable[[Ticket[Item]], bool]) -> None:
         """Remove all other waiting jobs."""
@@ -216,19 +213,18 @@ class NormalLane(Lane[Item]):
 
     def due_in(self, now: float) -> float | None:
         """Return the seconds until the next batch is due, or None if that depends on something other than time."""
-        if not self.waiting:
-            return None
-        first_arrival = 0.0 if self.policy.eager else min(ticket.arrival for ticket in self.waiting)
-        return self.policy.due_in(
-            waiting=len(self.waiting), first_arrival=first_arrival, now=now, stage_free=self.is_free
-        )
+        return self.window_left_s(now) if self.waiting and self.is_free else None
+
+    def window_left_s(self, now: float) -> float:
+        """Return for how long the waiting jobs still wait for others. It is 0 if no window is open."""
+        return self.policy.window_left_s(len(self.waiting), self.waiting[0].arrival, now) if self.waiting else 0.0
 
     def cut(self, now: float) -> list[Ticket[Item]]:
         """Remove and return the jobs of the next batch, or none if no batch is due."""
         if self.due_in(now) != 0.0:
             return []
         are_callers_near = now < self.urgent_at + _CALLERS_NEAR_S
-        most = self.policy.short_size(self.cost.jobs_within) if are_callers_near else None
+        most = self.policy.short_size(self.cost.jobs_within) if are_callers_near and self.policy.eager else None
         return self.policy.cut(self.waiting, _SIZE, most)
 
 
@@ -238,9 +234,11 @@ class UrgentLane(Lane[Item]):
 
     Attributes:
         queues: each caller's jobs in order of arrival. The caller whose turn is next comes first.
+        backlog_at: when a job last waited behind more than a full batch of jobs from before its window.
     """
 
     queues: dict[Hashable, list[Ticket[Item]]] = field(default_factory=dict)
+    backlog_at: float = -math.inf
 
     def __iter__(self) -> Iterator[Ticket[Item]]:
         return (ticket for queue in self.queues.values() for ticket in queue)
@@ -259,15 +257,24 @@ class UrgentLane(Lane[Item]):
         self.queues = {name: kept for name, queue in self.queues.items() if (kept := list(filter(is_kept, queue)))}
 
     def due_in(self, now: float) -> float | None:
-        """Return the seconds until expired jobs may have to be rejected, or None if no timer is needed for that."""
+        """Return the seconds until the window closes or expired jobs are due, or None if no timer is needed."""
         if not self.queues or not self.is_free:
             return None
+        if window_left_s := self.window_left_s(now):
+            return window_left_s
         first_deadline = min(map(_DEADLINE, self))
         return None if first_deadline == math.inf else max(_GATHER_S, first_deadline + _GRACE_S - now)
 
+    def window_left_s(self, now: float) -> float:
+        """Return for how long the waiting jobs still wait for others. It is 0 if no window is open."""
+        if self.policy.eager or not self.queues:
+            return 0.0
+        first_arrival = min(queue[0].arrival for queue in self.queues.values())
+        return self.policy.window_left_s(self.jobs_waiting, first_arrival, now)
+
     def cut(self, now: float) -> list[Ticket[Item]]:
         """Remove and return the jobs of the next batch, or none if no batch should start yet."""
-        if not self.queues or not self.is_free:
+        if not self.queues or not self.is_free or self.window_left_s(now):
             return []
         expired = [ticket for ticket in self if ticket.deadline + _GRACE_S < now]
         chosen = self._choose(now)
@@ -281,14 +288,26 @@ class UrgentLane(Lane[Item]):
         self.keep(lambda ticket: ticket not in taken)
         return tickets
 
-    def _next_size(self, computing: Sequence[int], in_flight_s: float) -> int:
+    def _may_split_window(self, now: float) -> bool:
+        """Return whether batches may be cut short for speed. With a window, only a backlog justifies that."""
+        if self.policy.eager:
+            return True
+        # A burst is no backlog, even if it takes a little longer than the window to arrive.
+        before = max(ticket.arrival for ticket in self) - max(self.policy.max_wait, _SLICE_S)
+        held = chain(self, *(batch.tickets for batch in self.running if batch.work))
+        if sum(ticket.arrival < before for ticket in held) > self.policy.max_batch_size:
+            self.backlog_at = now
+        return now < self.backlog_at + _CALLERS_NEAR_S
+
+    def _next_size(self, computing: Sequence[int], in_flight_s: float, now: float) -> int:
         """Return how many jobs the next batch may have, given the sizes of those that compute. 0 if it should wait."""
         cost, size = self.cost, self.policy.max_batch_size
         slice_s = max(_SLICE_S, _SLICE_LONE_JOBS * cost.seconds(1))
+        may_be_full = cost.seconds(size) <= _SLICE_S or not self._may_split_window(now)
         # A batch that would only wait behind two others had better wait here, where it can grow.
         if len(computing) > 1 and in_flight_s > (_GROWING_S if self.jobs_waiting < size else slice_s):
             return 0
-        if cost.seconds(size) <= _SLICE_S:
+        if may_be_full:
             return size
         size = min(size, cost.jobs_within(slice_s))
         if cost.is_guess and size > _FIRST_SIZE:
@@ -298,7 +317,7 @@ class UrgentLane(Lane[Item]):
     def _choose(self, now: float) -> list[Ticket[Item]]:
         """Return the jobs that should be computed next, in the order of their turns."""
         cost, computing, in_flight_s = self.cost, [batch for batch in self.running if batch.work], self.in_flight_s
-        if not (size := self._next_size([batch.work for batch in computing], in_flight_s)):
+        if not (size := self._next_size([batch.work for batch in computing], in_flight_s, now)):
             return []
         busy_s = max(0.0, max(self.computed_at, computing[0].started) + in_flight_s - now) if computing else 0.0
         forecast = _Forecast(cost, now, busy_s + median_low(self.replies_s), self.policy.max_batch_size)
@@ -361,10 +380,6 @@ class _Forecast:
                 chosen.append(ticket)
                 allowed_s = min(allowed_s, left_s)
         return chosen
-
-
-def _rank(ticket: Ticket[Item]) -> float:
-    return ticket.arrival - _HEAD_START_S * ticket.urgent
 
 
 def _queue_of(ticket: Ticket[Item]) -> Hashable:

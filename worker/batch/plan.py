@@ -46,7 +46,7 @@ class BatchPolicy:
 
     Attributes:
         max_batch_size: dispatch at once when this many items wait.
-        max_wait: dispatch this many seconds after the first item arrived.
+        max_wait: the batching window: unless `eager`, dispatch this many seconds after the first item arrived.
         eager: dispatch whenever the features stage is free. An idle worker then never delays a lone job; under load,
             batches fill while the stage is busy.
         max_in_flight: maximum number of batches that run at once.
@@ -61,18 +61,12 @@ class BatchPolicy:
     max_in_flight: int = 4
     max_bytes: int = 32 << 20
 
-    def due_in(self, *, waiting: int, first_arrival: float, now: float, stage_free: bool) -> float | None:
-        """Return the number of seconds until the next batch is due.
+    def window_left_s(self, waiting: int, first_arrival: float, now: float) -> float:
+        """Return for how many seconds so many items still wait for others, or 0 if their batch is due.
 
         Args:
-            first_arrival: when the oldest waiting item arrived, on the clock of `now`.
-            stage_free: whether the features stage can take a batch now.
-
-        Returns:
-            0 if it is due now; None if nothing waits or the stage is busy.
+            first_arrival: when the oldest of them arrived, on the clock of `now`.
         """
-        if not waiting or not stage_free:
-            return None
         if self.eager or waiting >= self.max_batch_size:
             return 0.0
         return max(0.0, first_arrival + self.max_wait - now)

@@ -1,7 +1,8 @@
 """Decide which batch starts when. `worker.batch.batcher` carries the decisions out.
 
 Urgent jobs have a lane of their own, whose batches start beside those of normal jobs. Neither kind can therefore
-starve the other. With a batching window, both kinds share one lane, so that they also share the window's ONNX run.
+starve the other. If one batching window has jobs of both kinds, the normal ones join the urgent lane, so that all share
+one ONNX run.
 
 A suspected poison message (a "suspect") runs alone, while no other batch is running. If the process then dies, the
 crash can be attributed to that message.
@@ -23,7 +24,6 @@ class Scheduler(Generic[Item]):
     def __init__(self, policy: BatchPolicy, on_room: Callable[[], None] = lambda: None) -> None:
         self.urgent: UrgentLane[Item] = UrgentLane(policy, on_room)
         self.normal: NormalLane[Item] = NormalLane(policy, on_room)
-        self._is_eager = policy.eager
         self._suspects: deque[Ticket[Item]] = deque()
 
     def __iter__(self) -> Iterator[Ticket[Item]]:
@@ -45,8 +45,13 @@ class Scheduler(Generic[Item]):
         """Add a waiting job."""
         if ticket.suspect:
             self._suspects.append(ticket)
-        elif ticket.urgent and self._is_eager:
+        elif ticket.urgent:
             self.normal.urgent_at = ticket.arrival
+            if self.normal.window_left_s(ticket.arrival) and not self.urgent.queues:
+                while self.normal.waiting:
+                    self.urgent.put(self.normal.waiting.popleft())
+            self.urgent.put(ticket)
+        elif not self.normal.waiting and self.urgent.window_left_s(ticket.arrival):
             self.urgent.put(ticket)
         else:
             self.normal.put(ticket)
@@ -67,7 +72,8 @@ class Scheduler(Generic[Item]):
         """Return the seconds until a batch may be due, or None if only a job or a batch can make one due."""
         if self._is_isolating:
             return None
-        return self.urgent.due_in(now) or self.normal.due_in(now)
+        due = [seconds for lane in (self.urgent, self.normal) if (seconds := lane.due_in(now)) is not None]
+        return min(due, default=None)
 
     @property
     def _is_isolating(self) -> bool:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from tests.chaos.scenarios import (
@@ -241,6 +242,16 @@ SCENARIOS: Final[dict[int, Scenario]] = {
         "HTTP callers offer up to 300 % of a worker's capacity",
         "80 % of the capacity is answered in time, also if callers hang up; the rest is refused",
         gateway_overload.overload,
+    ),
+    63: Scenario(
+        "Callers offer up to 300 % of the capacity of a worker with a batching window of 20 ms",
+        "80 % of the capacity is answered in time; one timeout later, the P95 is under 500 ms",
+        partial(slow_parts.overload, HEIMDALL_MAX_WAIT_MS="20"),
+    ),
+    64: Scenario(
+        "HTTP callers offer up to 300 % of the capacity of a worker with a batching window of 20 ms",
+        "80 % of the capacity is answered in time, also if callers hang up; the rest is refused",
+        partial(gateway_overload.overload, HEIMDALL_MAX_WAIT_MS="20"),
     ),
 }
 

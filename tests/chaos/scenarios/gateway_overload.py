@@ -21,9 +21,9 @@ _GATEWAY_TIMEOUT_S: Final = 30.0
 _PATIENT_S: Final = 2 * _GATEWAY_TIMEOUT_S
 
 
-def overload(world: World) -> None:
-    """Offer 150 % and 300 % of a worker's capacity through a gateway, and let callers hang up (scenario 62)."""
-    callers, (worker, set_job_s) = Callers(world), adjustable_worker(world)
+def overload(world: World, **settings: str) -> None:
+    """Offer 150 % and 300 % of a worker's capacity through a gateway, and let callers hang up (scenarios 62, 64)."""
+    callers, (worker, set_job_s) = Callers(world), adjustable_worker(world, **settings)
     set_job_s(_JOB_S)
     url = world.exits.enter_context(running_gateway(Station(world.amqp_url, world.redis_url, ""))).process.http_url
     numbers, statuses, parts = count(), Counter[int](), {"metadata": json.dumps(metadata()).encode(), "dataset": tone()}
@@ -33,17 +33,18 @@ def overload(world: World) -> None:
         job, form = f"post-{next(numbers)}", aiohttp.FormData()
         for name, content in parts.items():
             form.add_field(name, content, filename=name)
+        key = {"Idempotency-Key": job} if patience_s == _PATIENT_S else {}  # With a key, a late answer would be of use.
         try:
             async with (
                 asyncio.timeout(patience_s),
-                http.post(f"{url}/predict?cache_enabled=false", data=form, headers={"Idempotency-Key": job}) as answer,
+                http.post(f"{url}/predict?cache_enabled=false", data=form, headers=key) as answer,
             ):
-                await answer.read()
+                document = await answer.json(content_type=None)
         except TimeoutError:
             return 0.0
         statuses[answer.status] += 1
         if answer.status in {200, 504}:
-            callers.confirmed.add(job)
+            callers.confirmed.add(document["job_id"])
         return time.monotonic() if answer.ok else 0.0
 
     async def trial(http: aiohttp.ClientSession, load: float, patience_s: float) -> None:

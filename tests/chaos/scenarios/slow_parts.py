@@ -122,9 +122,9 @@ class Callers:
         world.verdict = judge(evidence)
 
 
-def overload(world: World) -> None:
-    """Offer one worker 150 % and 300 % of its capacity, with models of 10 and 100 ms per job (scenario 53)."""
-    callers, (worker, set_job_s) = Callers(world), adjustable_worker(world)
+def overload(world: World, **settings: str) -> None:
+    """Offer one worker 150 % and 300 % of its capacity, with models of 10 and 100 ms per job (scenarios 53, 63)."""
+    callers, (worker, set_job_s) = Callers(world), adjustable_worker(world, **settings)
 
     async def trial(client: heimdall.HeimdallClient, job_s: float, load: float, timeout_s: float) -> None:
         set_job_s(job_s)
@@ -188,11 +188,13 @@ def thin_uplink(world: World) -> None:
     callers.account()
 
 
-def adjustable_worker(world: World, workers: int = 1) -> tuple[Worker, Callable[[float], object]]:
+def adjustable_worker(world: World, workers: int = 1, **settings: str) -> tuple[Worker, Callable[[float], object]]:
     """Start workers. Return the first, and a function that sets how many seconds more their model needs per job."""
     file = world.directory / f"job-s-{len(world.fleets)}"
     file.write_text("0")
-    return world.fleet(workers, env={injection.SLOW: str(file)})[0], lambda job_s: file.write_text(str(job_s))
+    return world.fleet(workers, env={injection.SLOW: str(file)} | settings)[0], lambda job_s: file.write_text(
+        str(job_s)
+    )
 
 
 @cache

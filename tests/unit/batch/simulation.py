@@ -39,6 +39,7 @@ class Call:
     caller: str
     ended: float = math.inf
     computed: bool = False
+    urgent: bool = True
 
     @property
     def waited(self):
@@ -51,12 +52,13 @@ class Simulation:
 
     Args:
         clock_error_s: by how much the worker's clock is behind the callers'.
+        window_s: the batching window, if there is one.
     """
 
-    def __init__(self, model, seed=0, clock_error_s=0.0):
+    def __init__(self, model, seed=0, clock_error_s=0.0, window_s=None):
         self.model, self.clock_error_s = model, clock_error_s
         self.random = random.Random(seed)
-        self.scheduler = Scheduler(BatchPolicy())
+        self.scheduler = Scheduler(BatchPolicy(max_wait=window_s or 0.0, eager=window_s is None))
         self.calls, self.batch_sizes = [], []
         self.now = self._model_free_at = 0.0
         self._queue, self._held = deque(), 0
@@ -66,9 +68,9 @@ class Simulation:
         """Plan an action."""
         heapq.heappush(self._events, (time, next(self._order), action))
 
-    def call(self, time, timeout=math.inf, caller="a", then=lambda: None):
+    def call(self, time, timeout=math.inf, caller="a", then=lambda: None, *, urgent=True):
         """Plan one call, and an action for when it has ended."""
-        self.calls.append(call := Call(time, timeout, caller))
+        self.calls.append(call := Call(time, timeout, caller, urgent=urgent))
         self.at(time, lambda: self._queue.append((call, then)))
         return call
 
@@ -90,9 +92,11 @@ class Simulation:
             while self._queue and self._held < PREFETCH:
                 self._deliver(*self._queue.popleft())
             while batches := self.scheduler.start_due(self.now):
-                self._start(*batches)
-            if not self._events and (due_s := self.scheduler.due_in(self.now)):
-                self.at(self.now + due_s, lambda: None)
+                for batch in batches:
+                    self._start(batch)
+            due_s = self.scheduler.due_in(self.now)
+            if due_s and (not self._events or self.now + due_s < self._events[0][0]):
+                self.at(self.now + due_s + 1e-9, lambda: None)
 
     def goodput(self, start, end):
         """Return the answers per second that arrived in time, in this period."""
@@ -101,7 +105,7 @@ class Simulation:
     def _deliver(self, call, then):
         self._held += 1
         deadline = call.sent + call.timeout + self.clock_error_s
-        self.scheduler.put(Ticket((call, then), self.now, urgent=True, caller=call.caller, deadline=deadline))
+        self.scheduler.put(Ticket((call, then), self.now, urgent=call.urgent, caller=call.caller, deadline=deadline))
 
     def _start(self, batch):
         done = self.now

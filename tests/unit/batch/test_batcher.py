@@ -451,12 +451,11 @@ async def test_slow_batches_are_shortened_only_while_callers_are_near(monkeypatc
         assert [len(batch) for batch in stage.batches if "b" in batch][:2] == sizes
 
 
-async def test_in_a_batching_window_urgent_items_go_first_but_not_for_ever():
-    """A normal item that has waited longer than the head start is no longer overtaken."""
+async def test_a_batching_window_is_filled_by_items_of_both_priorities():
+    """They make one batch."""
     stage = Stage()
     async with running(stage, FOREVER) as batcher:
-        for arrival in "abA":
+        for arrival in "abAc":
             batcher.put(arrival)
-        MicroBatcher.put(batcher, Ticket("B", time.monotonic() + 6, urgent=True))
         await stage.until(lambda: stage.batches)
-        assert stage.batches == [list("AabB")]
+        assert stage.batches == [list("abAc")]

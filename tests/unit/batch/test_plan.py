@@ -11,24 +11,16 @@ policies = st.builds(BatchPolicy, st.integers(1, 1024), st.floats(0, 10), st.boo
 times = st.floats(0, 1e9)
 
 
-@given(policies, st.integers(0, 2000), times, times, st.booleans())
-def test_batch_is_scheduled_only_if_items_are_waiting_and_the_pipeline_stage_is_free(
-    policy, waiting, first, now, stage_free
-):
-    """A batch is scheduled only if an item is waiting and the stage is free. It then starts within `max_wait`."""
-    due = policy.due_in(waiting=waiting, first_arrival=first, now=max(first, now), stage_free=stage_free)
-    if not waiting or not stage_free:
-        assert due is None
-    else:
-        assert due is not None
-        # The tolerance allows for floating-point rounding at large clock values.
-        assert 0 <= due <= policy.max_wait + 1e-6
+@given(policies, st.integers(1, 2000), times, times)
+def test_no_item_waits_for_longer_than_the_window(policy, waiting, first, now):
+    """The tolerance allows for floating-point rounding at large clock values."""
+    assert 0 <= policy.window_left_s(waiting, first, max(first, now)) <= policy.max_wait + 1e-6
 
 
 @given(policies, st.integers(1, 2000), times, st.floats(0, 100))
 def test_full_batch_is_scheduled_immediately(policy, waiting, first, later):
     """A full batch is scheduled immediately. With eager batching, so is a partial batch."""
-    due = policy.due_in(waiting=waiting, first_arrival=first, now=first + later, stage_free=True)
+    due = policy.window_left_s(waiting, first, first + later)
     if policy.eager or waiting >= policy.max_batch_size:
         assert due == 0
 
@@ -37,7 +29,7 @@ def test_full_batch_is_scheduled_immediately(policy, waiting, first, later):
 def test_partial_batch_starts_when_its_oldest_item_has_waited_the_maximum_time(max_wait, first, later):
     """The waiting time of a partial batch is measured from the arrival of its oldest item."""
     policy = BatchPolicy(8, max_wait, eager=False)
-    due = policy.due_in(waiting=1, first_arrival=first, now=first + later, stage_free=True)
+    due = policy.window_left_s(1, first, first + later)
     assert due == pytest.approx(max(0.0, max_wait - later), abs=1e-6)
 
 

@@ -21,12 +21,13 @@ ON_A_GPU = Model(job_s=0.002, fixed_s=0.3)
     ],
     ids=str,
 )
-def test_overloaded_worker_answers_nearly_as_many_calls_as_it_can_compute(model, load, timeout):
+@pytest.mark.parametrize("window_s", [None, 0.02])
+def test_overloaded_worker_answers_nearly_as_many_calls_as_it_can_compute(model, load, timeout, window_s):
     """No job is rejected before its deadline, and one timeout after the overload, calls are fast again.
 
     If the overload has filled the broker's queue, the calls that have waited behind it must be computed first.
     """
-    world = Simulation(model)
+    world = Simulation(model, window_s=window_s)
     world.offer(load * model.capacity, 0, 30, timeout)
     later = world.offer(0.2 * model.capacity, 30, 70, timeout)
     world.run()
@@ -155,9 +156,10 @@ def test_callers_take_turns_after_a_lone_job_has_stalled(stall_s):
     assert p95(modest) < 1.5
 
 
-def test_caller_within_its_share_loses_nothing_to_another_callers_overload():
+@pytest.mark.parametrize("window_s", [None, 0.02])
+def test_caller_within_its_share_loses_nothing_to_another_callers_overload(window_s):
     """Only the caller who asks for too much has calls time out."""
-    world = Simulation(Model(0.1))
+    world = Simulation(Model(0.1), window_s=window_s)
     world.offer(25, 0, 30, timeout=2.0, caller="greedy")
     modest = [world.call(5 + index / 2, 2.0, "modest") for index in range(50)]
     world.run()
@@ -206,3 +208,71 @@ def test_jobs_behind_running_batches_set_no_timer_before_their_deadline(deadline
     assert scheduler.urgent.is_free
     assert scheduler.urgent.jobs_waiting == 1
     assert scheduler.due_in(10.0) == due_in
+
+
+@pytest.mark.parametrize("job_s", [0.001, 0.1, 1.0])
+@pytest.mark.parametrize("kinds", ["UUUU", "NNNN", "UNUN", "NNNU", "UNNN"])
+def test_jobs_of_one_window_share_one_batch(kinds, job_s):
+    """That holds for urgent (U) and normal (N) jobs in any order, also after the model's speed is known."""
+    world = Simulation(Model(job_s), window_s=0.5)
+    world.call(0)
+    for start in (20, 40, 60):
+        for index, kind in enumerate(3 * kinds):
+            world.call(start + index / 30, timeout=19.0, caller=str(index % 3), urgent=kind == "U")
+    world.run()
+    assert world.batch_sizes == [1, 12, 12, 12]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_callers_take_turns_with_a_window(seed):
+    """The modest caller's first job finds full batches running. From then on, they are short."""
+    world = Simulation(Model(0.1), seed, window_s=0.02)
+    for _ in range(40):
+        world.keep_calling(40, "greedy")
+    world.call(5, 10.0, "modest")
+    modest = world.offer(1, 10, 40, timeout=10.0, caller="modest")
+    world.run()
+    assert p95(modest) < 1.5
+    assert all(call.waited < math.inf for call in world.calls)
+    assert world.goodput(10, 40) > 9
+
+
+def test_window_behind_a_running_batch_is_not_split():
+    """A busy worker is not yet an overloaded one."""
+    world = Simulation(Model(0.1), window_s=0.02)
+    for start in (0, 5, 5.5):
+        for index in range(12):
+            world.call(start, timeout=10.0, urgent=index % 2 == 0)
+    world.run()
+    assert world.batch_sizes == [12, 12, 12]
+
+
+@pytest.mark.parametrize("urgent", [False, True])
+def test_burst_drains_in_full_batches_and_in_order_with_a_window(urgent):
+    """An earlier urgent call does not shorten the batches either."""
+    world = Simulation(Model(0.1), window_s=0.05)
+    world.call(0)
+    burst = [world.call(1 + index / 1000, timeout=60.0, urgent=urgent) for index in range(96)]
+    world.run()
+    assert world.batch_sizes == [1, 32, 32, 32]
+    assert [call.ended for call in burst] == sorted(call.ended for call in burst)
+
+
+def test_normal_jobs_are_computed_during_an_overload_with_a_window():
+    """They have a lane of their own, or take turns in the callers'."""
+    world = Simulation(Model(0.1), window_s=0.02)
+    world.offer(30, 0, 30, timeout=2.0)
+    normal = [world.call(second / 2, caller="pipeline", urgent=False) for second in range(50)]
+    world.run()
+    assert max(call.waited for call in normal) < 5
+
+
+def test_urgent_job_does_not_wait_for_a_normal_backlog_with_a_window():
+    """It starts when its own window closes."""
+    world = Simulation(Model(0.1), window_s=0.02)
+    for index in range(100):
+        world.scheduler.put(Ticket(index, 0.0))
+    assert [len(batch.tickets) for batch in world.scheduler.start_due(1.0)] == [32]
+    world.scheduler.put(Ticket("call", 1.0, urgent=True))
+    assert world.scheduler.due_in(1.0) == pytest.approx(0.02)
+    assert [[ticket.item for ticket in batch.tickets] for batch in world.scheduler.start_due(1.03)] == [["call"]]

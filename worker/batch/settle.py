@@ -18,6 +18,7 @@ from heimdall.geo.ellipse import sigma_area_m2
 from heimdall.locating.fixes import LocatedSample
 from heimdall.locating.results import STEPS
 from heimdall.support.job_errors import QuotaExceeded, TooLarge
+from heimdall.wire.problems import Reason
 from worker.amqp.outbox import Outbox
 from worker.amqp.publishing import Confirm
 from worker.amqp.session import AmqpSession
@@ -118,7 +119,7 @@ class Settler:
         for session, session_answers in sessions.items():
             with tracing.stage("reply"):
                 await self._publish(session, session_answers, batch)
-            failed = [answer.delivery.message for answer in session_answers if answer.outcome.error]
+            failed = [answer.delivery.message for answer in session_answers if _is_rejection(answer)]
             session.ack([answer.delivery.message for answer in session_answers], failed)
         self.round_trips_s = time.perf_counter() - started
         await self._outcomes.clear_suspects(_suspect_ids([answer.delivery for answer in final]))
@@ -270,6 +271,11 @@ class Settler:
             self._performance.count_jobs(attempt.version.label, rescued=1)
         self._metrics.samples.labels(version).inc(len(fixes))
         self._metrics.up_inferences.inc(len(fixes))
+
+
+def _is_rejection(answer: Answer) -> bool:
+    """Return whether a job has failed in a way that may have saved its computation. A quiet channel saves none."""
+    return answer.outcome.error is not None and answer.outcome.reason != Reason.NO_COMMON_SIGNAL
 
 
 def _suspect_ids(deliveries: Iterable[Delivery]) -> list[str]:

@@ -57,7 +57,8 @@ class JobError(HeimdallError):
 
     def joined(self, others: Iterable["JobError"]) -> Self:
         """Return an error with this one's code, which also names the faults of the others."""
-        if len(both := [self, *others]) == 1:
+        both: list[JobError] = [self, *others]
+        if len(both) == 1:
             return self
         faults_of_each = (error.errors or [ProblemError(detail=error.detail)] for error in both)
         return type(self)("; ".join(error.detail for error in both), [*chain.from_iterable(faults_of_each)])

@@ -28,12 +28,12 @@ def test_seeds_cover_every_fault():
 
 @pytest.mark.slow
 def test_simulation_notices_a_canary_that_is_timed_with_the_whole_batch(monkeypatch):
-    """Its batches then leave the flight, so nothing limits the work that a modest caller must wait for."""
+    """Its batches then move to the background, so nothing limits the work that a modest caller must wait for."""
 
-    async def timing_everything(pipeline, batch, steps, canary):
-        usual_s = 2 * batch.rollout.primary.model.session.full_batch_s * len(batch.deliveries) / 32
-        timer = asyncio.get_running_loop().call_later(0.05 + usual_s, batch.slot.leave_flight)
-        await all_of([*steps, *(pipeline._answer(batch, group) for group in canary)])
+    async def timing_everything(_pipeline, context, production_steps, canary_steps):
+        usual_s = 2 * context.rollout.primary.model.session.full_batch_s * len(context.deliveries) / 32
+        timer = asyncio.get_running_loop().call_later(0.05 + usual_s, context.batch.move_to_background)
+        await all_of([*production_steps, *canary_steps])
         timer.cancel()
 
     monkeypatch.setattr("worker.batch.pipeline.Pipeline._beside_canary", timing_everything)

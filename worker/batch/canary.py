@@ -5,16 +5,15 @@ the canary's attempt stays attached to it. Whether the canary's fixes are right 
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
 from heimdall.locating.fixes import LocatedSample
 from heimdall.support.job_errors import CrashesWorker, InferenceFailed, JobError, NoCommonSignal, NonFiniteIq
-from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, hand_over
+from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, hand_over
 from worker.batch.answers import ComputedJob
 from worker.batch.threads import ResultT, Runner, TimeLimitedStage
-from worker.jobs.delivery import Delivery
 from worker.rollout.plan import Rollout
 from worker.rollout.verdict import CanaryWatch
 from worker.rollout.versions import ModelVersion
@@ -95,6 +94,14 @@ class Canary:
         """Return the runner on which one micro-batch runs the canary."""
         return CanaryRunner(self.stage, production, self._timeout_s)
 
+    async def until_slow(self, expected_s: Callable[[], float]) -> None:
+        """Wait until the canary's present ONNX run, of whichever batch, has taken far longer than expected.
+
+        Neither its features nor its wait behind other runs count, so a canary as fast as production is never slow.
+        """
+        while self.stage.running_s <= _SLOW_FACTOR * expected_s() + _SLOW_MARGIN_S:  # noqa: ASYNC110
+            await asyncio.sleep(_SLOW_MARGIN_S / 2)
+
     def judge(self, version: ModelVersion, jobs: Sequence[ComputedJob], runner: CanaryRunner | None = None) -> None:
         """Record the canary's failures in a batch. Roll the canary back if it crashed, timed out or fails too often.
 
@@ -123,31 +130,29 @@ class Canary:
             self._fail(version, f"{reason}; the last error was {last.reason or last.code}: {last.detail}")
 
 
-class Fallback:
-    """Gives each job of one micro-batch to the version that the roll-out chooses, or else to production.
-
-    Without a canary, every method passes its jobs through.
+class CanaryFallback:
+    """Hands the jobs of one micro-batch over to production if the canary cannot answer them.
 
     Attributes:
-        runners: the versions that run on a thread of their own.
+        version: the canary.
+        runner: runs it on a thread of its own.
         earlier_error: the crash or exception that ended the last attempt at a lone job. The canary is then bypassed.
     """
 
     def __init__(
         self, canary: Canary, rollout: Rollout[ModelVersion], rules: AdmissionRules, earlier_error: JobError | None
     ) -> None:
+        assert rollout.canary is not None, "only a batch with a canary needs a fallback"
         self._canary = canary
-        self._rollout = rollout
+        self._production = rollout.primary
         self._rules = rules
+        self.version = rollout.canary
+        self.runner = canary.runner(rollout.primary)
         self.earlier_error = earlier_error
-        self.runners: Mapping[ModelVersion, CanaryRunner] = (
-            {} if rollout.canary is None else {rollout.canary: canary.runner(rollout.primary)}
-        )
 
-    def admit(self, delivery: Delivery) -> AdmittedJob | RefusedJob:
-        """Parse a job, and admit it to its version. If the canary rejects it or has failed on it, use production."""
-        job = admit(delivery, self._rollout, self._rules)
-        if job.version is None or job.version is self._rollout.primary:
+    def readmit(self, job: AdmittedJob | RefusedJob) -> AdmittedJob | RefusedJob:
+        """Admit a job to production if the canary has rejected it, or failed on it before. Return others unchanged."""
+        if job.version is not self.version:
             return job
         error = self.earlier_error
         if isinstance(job, RefusedJob):
@@ -157,13 +162,10 @@ class Fallback:
 
     async def complete(self, jobs: list[ComputedJob], compute: Compute) -> list[ComputedJob]:
         """Repeat on production the jobs on which the canary failed. Return all jobs, repeated or not."""
-        canary = self._rollout.canary
-        if canary is None:
-            return jobs
         handed_over = {
             index: self._hand_over(computed.job, computed.results)
             for index, computed in enumerate(jobs)
-            if computed.job.version is canary and computed.fixes < len(computed.results)
+            if computed.job.version is self.version and computed.fixes < len(computed.results)
         }
         repeated = iter(await compute([job for job in handed_over.values() if isinstance(job, AdmittedJob)]))
         final = list(jobs)
@@ -173,28 +175,12 @@ class Fallback:
                 final[index] = again
         return final
 
-    def divide(self, jobs: Sequence[AdmittedJob]) -> tuple[Sequence[AdmittedJob], Sequence[AdmittedJob]]:
-        """Return production's jobs and the canary's. They are answered apart, so that neither waits for the other."""
-        canary = self._rollout.canary
-        if canary is None:
-            return jobs, ()
-        return [job for job in jobs if job.version is not canary], [job for job in jobs if job.version is canary]
-
-    async def until_slow(self, expected_s: Callable[[], float]) -> None:
-        """Wait until the canary's present ONNX run, of whichever batch, has taken far longer than expected.
-
-        Neither its features nor its wait behind other runs count, so a canary as fast as production is never slow.
-        """
-        while self._canary.stage.running_s <= _SLOW_FACTOR * expected_s() + _SLOW_MARGIN_S:  # noqa: ASYNC110
-            await asyncio.sleep(_SLOW_MARGIN_S / 2)
-
     def judge(self, jobs: Sequence[ComputedJob]) -> None:
         """Count the canary's failures among completed jobs, and roll it back if they are too many."""
-        for version, runner in self.runners.items():
-            self._canary.judge(version, jobs, runner)
+        self._canary.judge(self.version, jobs, self.runner)
 
     def _hand_over(self, job: AdmittedJob, results: Sequence[LocatedSample | JobError]) -> AdmittedJob | RefusedJob:
-        return hand_over(job, results, self._rollout.primary, self._rules)
+        return hand_over(job, results, self._production, self._rules)
 
 
 def is_timeout(error: JobError) -> bool:

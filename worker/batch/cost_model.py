@@ -17,7 +17,7 @@ _LATEST: Final = 5
 """Runs that set the speed. It follows a change after three runs."""
 _FIRST_EACH_S: Final = 0.0075
 """Cost per job that is assumed until it is measured. It is about that of the built-in model."""
-TELLING_RATIO: Final = 2
+DISTINCT_SIZE_RATIO: Final = 2
 """Two runs tell the costs apart if one has this multiple of the other's jobs. Jitter would hide less."""
 _STALL_RATIO: Final = 1.5
 """A run that takes this multiple of a larger run's time has stalled, and says nothing about the fixed cost."""
@@ -80,18 +80,18 @@ class CostModel:
         """Whether only lone jobs have ever been timed, which cannot tell the costs apart."""
         return self._measured_fixed_jobs is None and all(run.jobs == 1 for run in self._runs)
 
-    def is_monotonous(self, coming: Iterable[int]) -> bool:
+    def lacks_varied_sizes(self, coming: Iterable[int]) -> bool:
         """Return whether the last runs, and batches of the coming sizes, are too alike to tell the costs apart."""
         sizes = [*coming, *(run.jobs for run in self._runs)]
-        return self._has_forgotten and max(sizes) < TELLING_RATIO * min(sizes)
+        return self._has_forgotten and max(sizes) < DISTINCT_SIZE_RATIO * min(sizes)
 
 
 def _fixed_jobs_by_pair(runs: Sequence[RunCost]) -> list[float]:
     """Draw a line through each pair of runs, as the Theil-Sen estimator does. Return its intercept over its slope."""
     largest, estimates = max(runs).jobs, []
-    for small in (run for run in runs if TELLING_RATIO * run.jobs <= largest):
+    for small in (run for run in runs if DISTINCT_SIZE_RATIO * run.jobs <= largest):
         for large in runs:
-            if large.jobs >= TELLING_RATIO * small.jobs and small.seconds <= _STALL_RATIO * large.seconds:
+            if large.jobs >= DISTINCT_SIZE_RATIO * small.jobs and small.seconds <= _STALL_RATIO * large.seconds:
                 each_s = (large.seconds - small.seconds) / (large.jobs - small.jobs)
                 estimates.append(small.seconds / max(each_s, small.seconds / _MOST_FIXED_JOBS) - small.jobs)
     return estimates

@@ -115,11 +115,11 @@ class Intake:
     def _queue(self, delivery: Delivery) -> None:
         self._batcher.put(ticket_of(delivery))
 
-    async def _run(self, deliveries: Sequence[Delivery], slot: Batch[Delivery]) -> None:
-        if slot.work < len(deliveries):
-            self._count_given_up(slot)
+    async def _run(self, deliveries: Sequence[Delivery], batch: Batch[Delivery]) -> None:
+        if batch.work < len(deliveries):
+            self._count_given_up(batch)
         try:
-            await self._run_batch(deliveries, slot)
+            await self._run_batch(deliveries, batch)
         finally:
             self._claims.forget(deliveries)
 

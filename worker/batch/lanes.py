@@ -23,7 +23,7 @@ from operator import attrgetter
 from statistics import median_low
 from typing import Final, Generic, TypeVar
 
-from worker.batch.cost_model import TELLING_RATIO, CostModel, RunCost
+from worker.batch.cost_model import DISTINCT_SIZE_RATIO, CostModel, RunCost
 from worker.batch.plan import BatchPolicy
 
 Item = TypeVar("Item")
@@ -107,7 +107,7 @@ class Batch(Generic[Item]):
         """Whether it counts towards `max_in_flight`."""
         return self in self.lane.running
 
-    def leave_features(self) -> None:
+    def free_features_stage(self) -> None:
         """Free the features stage, if this batch occupies it."""
         if self.lane.in_features is self:
             self.lane.in_features = None
@@ -124,9 +124,9 @@ class Batch(Generic[Item]):
         if jobs and self.is_urgent:
             self.lane.on_room()
 
-    def leave_flight(self) -> None:
-        """Go on in the background."""
-        self.leave_features()
+    def move_to_background(self) -> None:
+        """Go on without counting towards `max_in_flight`, so that later batches need not wait for this one."""
+        self.free_features_stage()
         if self.is_in_flight:
             self.lane.running.remove(self)
             self.lane.background.append(self)
@@ -140,7 +140,7 @@ class Lane(Generic[Item]):
     Attributes:
         on_room: called when a further batch may be able to start.
         running: the batches that count towards `max_in_flight`, oldest first.
-        background: the batches of large jobs, which do not.
+        background: the batches that have only large jobs or a slow canary's jobs left, which do not.
         in_features: the batch that occupies the features stage.
         progress_at: when the oldest batch last changed.
         computed_at: when a batch last computed a job.
@@ -178,7 +178,7 @@ class Lane(Generic[Item]):
 
     def end(self, batch: Batch[Item], now: float) -> None:
         """Record that a batch has ended."""
-        batch.leave_features()
+        batch.free_features_stage()
         if not self.running or batch is self.running[0]:  # Other batches may pass one that hangs.
             self.progress_at = now
         if batch in self.background:
@@ -312,7 +312,7 @@ class UrgentLane(Lane[Item]):
         size = min(size, cost.jobs_within(slice_s))
         if cost.is_guess and size > _FIRST_SIZE:
             return 0 if max(computing, default=1) > 1 else _FIRST_SIZE
-        return max(1, size // TELLING_RATIO) if cost.is_monotonous([size, *computing]) else size
+        return max(1, size // DISTINCT_SIZE_RATIO) if cost.lacks_varied_sizes([size, *computing]) else size
 
     def _choose(self, now: float) -> list[Ticket[Item]]:
         """Return the jobs that should be computed next, in the order of their turns."""

@@ -1,15 +1,22 @@
-"""Run a micro-batch from delivery to acknowledgement.
+"""Run a micro-batch from delivery to acknowledgement. `Pipeline._process` tells the story.
 
-    Delivery → AdmittedJob → PlannedRun → FilledRun → ComputedJob → Answer → store → reply and event → acknowledgement
+Before it, `intake` checks each message's envelope, and `scheduler` decides which jobs form a `Batch`. Then:
 
-`Pipeline._run` and `Pipeline._answer` implement this main path. The sections after them handle the special cases: large
-jobs, a faulty production version, and unexpected exceptions. All about the canary is in `worker.batch.canary`.
+    step       turns                   into              with
+    admit      Delivery                AdmittedJob       `admission`
+    plan       AdmittedJob             JobGroup          `plan`
+    compute    JobGroup                ComputedJob       `executor`, `answers`
+    answer     ComputedJob             Answer            `answers`
+    settle     Answer                  acknowledgement   `settle`, `messages`
+
+The sections after these steps handle the special cases: the order of groups, large jobs, a faulty production version,
+and unexpected exceptions. All about the canary is in `canary`.
 """
 
 import asyncio
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
@@ -19,7 +26,7 @@ import structlog
 from heimdall.support.job_errors import CrashesWorker, JobError
 from heimdall.support.tasks import first_of
 from heimdall.wire.job import JSON_CONTENT_TYPE
-from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, job_error, refuse
+from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, job_error, refuse
 from worker.batch.answers import (
     Answer,
     ComputedJob,
@@ -30,7 +37,7 @@ from worker.batch.answers import (
     stored_answer,
 )
 from worker.batch.batcher import Steps
-from worker.batch.canary import Canary, Fallback
+from worker.batch.canary import Canary, CanaryFallback
 from worker.batch.cost_model import RunCost
 from worker.batch.executor import BatchOutputs, Executor
 from worker.batch.lanes import Batch
@@ -85,22 +92,42 @@ class _Attempt(NamedTuple):
 
 
 @dataclass(slots=True)
-class _BatchContext:
-    """A micro-batch in progress.
+class _Context:
+    """What the steps of one attempt at a micro-batch share.
 
     Attributes:
+        deliveries: the batch's jobs that this attempt is to finish.
+        batch: the scheduler's record of the batch, to which the steps report their progress.
+        rollout: the model versions of this attempt. A swap affects only later ones.
+        canary: None unless the roll-out has a canary.
+        outputs: the model's raw outputs, from the cache or from ONNX runs.
         settled: collects the answers that were sent.
         parsing_s: the mean time that parsing a job took.
     """
 
     deliveries: Sequence[Delivery]
-    slot: Batch[Delivery]
+    batch: Batch[Delivery]
     threads: _Threads
     rollout: Rollout[ModelVersion]
-    fallback: Fallback
+    canary: CanaryFallback | None
     outputs: BatchOutputs = field(default_factory=BatchOutputs)
     settled: list[Answer] = field(default_factory=list)
     parsing_s: float = 0.0
+
+    @property
+    def runners(self) -> Mapping[ModelVersion, Runner]:
+        """The versions that run on a thread of their own."""
+        return {self.canary.version: self.canary.runner} if self.canary else {}
+
+
+class _Plan(NamedTuple):
+    """A batch's jobs in groups. Each version's are answered apart, so that neither waits for the other."""
+
+    production: Sequence[JobGroup]
+    canary: Sequence[JobGroup]
+
+
+_Finish = Callable[[JobGroup], Awaitable[None]]
 
 
 class Pipeline:
@@ -154,95 +181,43 @@ class Pipeline:
         for stage in (self._normal, self._urgent, self._canary):
             stage.close()
 
-    async def run(self, deliveries: Sequence[Delivery], slot: Batch[Delivery]) -> None:
-        """Run one micro-batch to completion.
+    async def run(self, deliveries: Sequence[Delivery], batch: Batch[Delivery]) -> None:
+        """Run one micro-batch to completion, which takes one attempt unless something fails.
 
         Every job ends up acknowledged or requeued. If its AMQP session was lost, the broker redelivers it.
         """
         attempts = deque([_Attempt(deliveries)])
         while attempts:
-            attempts.extendleft(reversed(await self._attempt(attempts.popleft(), slot)))
+            attempts.extendleft(reversed(await self._attempt(attempts.popleft(), batch)))
 
-    async def _attempt(self, attempt: _Attempt, slot: Batch[Delivery]) -> list[_Attempt]:
-        """Run jobs once. Return the further attempts that are needed to finish them."""
-        held = [delivery for delivery in attempt.deliveries if delivery.held]
-        if not held:
-            return []
-        self._metrics.batch_size.observe(len(held))
-        may_fall_back = False
-        try:
-            with self._models.lease() as rollout:
-                fallback = Fallback(self._canary, rollout, self._rules, attempt.earlier_error)
-                may_fall_back = bool(fallback.runners) and attempt.earlier_error is None
-                batch = _BatchContext(held, slot, self._urgent if slot.is_urgent else self._normal, rollout, fallback)
-                with tracing.batch(held, batch.settled):
-                    await self._run(batch)
-        except VersionAtFault as fault:
-            await self._wait_for_next_version(held, slot, fault)
-            return [_Attempt(held)]
-        except Unavailable as error:
-            log.warning("batch.released", jobs=len(held), reason=str(error))
-            await self._settler.release(held)
-        except asyncio.CancelledError:  # A shutdown must not count as a crash of a suspected poison message.
-            await self._settler.clear_suspects([delivery for delivery in held if delivery.open])
-            raise
-        except Exception as error:
-            unsettled = [delivery for delivery in held if delivery.open]
-            return await self._isolate_bug(unsettled, error, may_fall_back=may_fall_back)
-        return []
+    async def _process(self, context: _Context) -> None:
+        """Take a batch's jobs from delivery to acknowledgement."""
+        jobs, ready_answers = await self._admit(context)
+        planned = self._plan(context, jobs)
 
-    async def _run(self, batch: _BatchContext) -> None:
-        jobs, answers = await self._admit(batch)
-        of_production, of_canary = batch.fallback.divide(jobs)
-        production = plan(of_production, batch.outputs.samples, self._limits)
-        canary = plan(of_canary, batch.outputs.samples, self._limits)
-        batch.slot.work = work = sum([len(group.jobs) for group in production + canary if _is_work(group)])
-        if not work:
-            batch.slot.leave_features()
-        # Runs that share a processor slow each other, and two versions differ in speed. So only one of them is timed.
-        timed = batch.rollout.primary if any(map(_is_work, production)) else batch.rollout.canary
-        batch.outputs.on_run = partial(self._record_run, batch.slot, timed, batch.parsing_s)
-        steps = [self._settle(batch, answers)] if answers else []  # First, since features may block the event loop.
-        steps += [self._answer(batch, group) for group in production if not group.large]
-        await (self._beside_canary(batch, steps, canary) if canary else all_of(steps))
-        if large := [group for group in production + canary if group.large]:
-            batch.slot.leave_flight()
-            await all_of([self._answer(batch, group) for group in large])
+        async def finish(group: JobGroup) -> None:
+            computed = await self._compute(context, group)
+            answers = await self._answer(context, group, computed)
+            await self._settle(context, answers, computed)
 
-    async def _answer(self, batch: _BatchContext, group: JobGroup) -> None:
-        jobs = await batch.fallback.complete(await self._compute(batch, group), partial(self._compute_anew, batch))
-        batch.slot.finish_work(len(group.jobs) * _is_work(group))
-        with tracing.stage("geometry"):
-            encode = partial(encode_answers, jobs, self._settler.policy.stale_after_s)
-            answers = await self._geometry_runner(batch, group).run(encode, small=True)
-        batch.fallback.judge(jobs)
-        await self._monitor.judge_production(jobs, batch.rollout)
-        caching = [batch.threads.executor.remember(jobs, batch.outputs)] if self._rules.caching else []
-        await all_of([self._settle(batch, answers), *caching])
+        await self._finish_all(context, ready_answers, planned, finish)
 
-    async def _admit(self, batch: _BatchContext) -> tuple[list[AdmittedJob], list[Answer]]:
-        """Parse and validate the batch's jobs.
+    # The steps
+
+    async def _admit(self, context: _Context) -> tuple[list[AdmittedJob], list[Answer]]:
+        """Parse and validate the jobs, while Redis looks for their stored outcomes.
 
         Returns:
             The jobs to compute, and ready answers for the jobs that were rejected or already have a stored outcome.
         """
         started = time.monotonic()
-        rejections = await self._early_rejections(batch)
-        parsed: list[AdmittedJob | RefusedJob] = []
-
-        def parse(part: range) -> None:
-            began = time.perf_counter()
-            for index in part:
-                delivery, error = batch.deliveries[index], rejections[index]
-                parsed.append(batch.fallback.admit(delivery) if error is None else refuse(delivery, error))
-            batch.parsing_s += (time.perf_counter() - began) / len(batch.deliveries)
-
-        lookup = asyncio.create_task(self._settler.look_up(batch.deliveries))
+        rejections = await self._early_rejections(context)
+        lookup = asyncio.create_task(self._settler.look_up(context.deliveries))
         try:
             await asyncio.sleep(0)  # Send the lookup now, because parsing may block the event loop.
-            with tracing.stage("read"):
-                await batch.threads.features.run_each(parse, list(map(_parsing_size, batch.deliveries)), SMALL_BYTES)
-            await batch.threads.executor.recall([job for job in parsed if isinstance(job, AdmittedJob)], batch.outputs)
+            parsed = await self._parse(context, rejections)
+            admitted = [job for job in parsed if isinstance(job, AdmittedJob)]
+            await context.threads.executor.recall(admitted, context.outputs)  # Fetches cached model outputs.
             stored = await lookup
         finally:
             lookup.cancel()
@@ -257,82 +232,169 @@ class Pipeline:
                 jobs.append(job)
         return jobs, answers
 
-    async def _early_rejections(self, batch: _BatchContext) -> list[JobError | None]:
+    def _plan(self, context: _Context, jobs: Sequence[AdmittedJob]) -> _Plan:
+        """Divide the jobs into groups that are answered together, and what is not cached into ONNX runs."""
+        of_canary: list[AdmittedJob] = []
+        if canary := context.canary:
+            of_canary = [job for job in jobs if job.version is canary.version]
+            jobs = [job for job in jobs if job.version is not canary.version]
+        cached = context.outputs.samples
+        planned = _Plan(plan(jobs, cached, self._limits), plan(of_canary, cached, self._limits))
+        self._report_work(context, planned)
+        return planned
+
+    async def _compute(self, context: _Context, group: JobGroup) -> list[ComputedJob]:
+        """Give each job of a group its fixes or errors. Production computes those on which the canary fails."""
+        computed = await self._run_model(context, group)
+        if context.canary:
+            computed = await context.canary.complete(computed, partial(self._compute_handed_over, context))
+        context.batch.finish_work(_work_of(group))
+        return computed
+
+    async def _answer(self, context: _Context, group: JobGroup, computed: Sequence[ComputedJob]) -> list[Answer]:
+        """Encode each job's result or error.
+
+        Raises:
+            VersionAtFault: the errors are production's fault, so they must not be sent.
+        """
+        with tracing.stage("geometry"):
+            encode = partial(encode_answers, computed, self._settler.policy.stale_after_s)
+            answers = await self._geometry_runner(context, group).run(encode, small=True)
+        if context.canary:
+            context.canary.judge(computed)
+        await self._monitor.judge_production(computed, context.rollout)
+        return answers
+
+    async def _settle(self, context: _Context, answers: Sequence[Answer], computed: Sequence[ComputedJob] = ()) -> None:
+        """Store, send and acknowledge answers. Meanwhile, cache the model's outputs for the `computed` jobs."""
+
+        async def settle() -> None:
+            settled = await self._settler.settle(answers, context.deliveries)
+            context.settled += settled
+            self._on_settled(settled)
+
+        if computed and self._rules.caching:
+            await all_of([settle(), context.threads.executor.remember(computed, context.outputs)])
+        else:
+            await settle()
+
+    # Parts of the steps
+
+    async def _early_rejections(self, context: _Context) -> list[JobError | None]:
         """Check which jobs must be rejected before parsing. Return an error or None for each delivery.
 
         A delivery is rejected if it failed at intake, has expired, or has crashed the worker too often.
         """
         now_ms, overload = time.time() * 1000, self._metrics.lately_given_up.overload()
         rejections = []
-        for delivery in batch.deliveries:
+        for delivery in context.deliveries:
             error = delivery.error or delivery.expiry(now_ms, overload)
             crashes = await self._settler.count_start(delivery) if error is None and delivery.suspect else 0
             if crashes >= _MAX_SOLO_CRASHES:
                 error = CrashesWorker(f"the worker process died {crashes} times while it worked on this job alone")
-            elif crashes > 0:  # A suspect is alone in its batch.
-                batch.fallback.earlier_error = CrashesWorker(
+            elif crashes > 0 and context.canary:  # A suspect is alone in its batch.
+                context.canary.earlier_error = CrashesWorker(
                     "the worker process died while it worked on this job alone"
                 )
             rejections.append(error)
         return rejections
 
-    async def _compute(self, batch: _BatchContext, group: JobGroup) -> list[ComputedJob]:
-        batch.outputs.samples.update(group.oversized)
+    async def _parse(self, context: _Context, rejections: Sequence[JobError | None]) -> list[AdmittedJob | RefusedJob]:
+        """Parse each job that is not rejected yet, and check it against its version. Large ones go to a thread."""
+        deliveries, parsed = context.deliveries, list[AdmittedJob | RefusedJob]()
+
+        def parse(part: range) -> None:
+            began = time.perf_counter()
+            for index in part:
+                delivery, error = deliveries[index], rejections[index]
+                job = admit(delivery, context.rollout, self._rules) if error is None else refuse(delivery, error)
+                parsed.append(context.canary.readmit(job) if context.canary else job)
+            context.parsing_s += (time.perf_counter() - began) / len(deliveries)
+
+        with tracing.stage("read"):
+            await context.threads.features.run_each(parse, list(map(_parsing_size, deliveries)), SMALL_BYTES)
+        return parsed
+
+    async def _run_model(self, context: _Context, group: JobGroup) -> list[ComputedJob]:
+        """Compute a group's features, run ONNX on them, and read the fixes from the outputs."""
+        executor, outputs = context.threads.executor, context.outputs
+        outputs.samples.update(group.oversized)
         if group.large:
-            await self._compute_large(batch, group)
+            await self._run_large(context, group)
         elif group.runs:
             async with self._memory.reserved(sum(run.memory_bytes for run in group.runs)):
-                filled = await batch.threads.executor.fill(group.runs, batch.outputs)
-                batch.slot.leave_features()
-                await batch.threads.executor.infer(filled, batch.outputs, batch.fallback.runners)
+                filled = await executor.fill(group.runs, outputs)
+                context.batch.free_features_stage()
+                await executor.infer(filled, outputs, context.runners)
                 del filled  # Frees the tensors with their reservation.
-        batch.threads.executor.count_hits(group.jobs, batch.outputs)
-        return await self._geometry_runner(batch, group).run(
-            partial(read_outputs, group.jobs, batch.outputs.samples), small=True
-        )
+        executor.count_hits(group.jobs, outputs)
+        read = partial(read_outputs, group.jobs, outputs.samples)
+        return await self._geometry_runner(context, group).run(read, small=True)
 
-    async def _compute_anew(self, batch: _BatchContext, jobs: Sequence[AdmittedJob]) -> list[ComputedJob]:
-        """Compute jobs that the batch's plan does not hold, because they have changed their version."""
-        await batch.threads.executor.recall(jobs, batch.outputs)
-        groups = plan(jobs, batch.outputs.samples, self._limits)
-        computed = {id(done.job): done for group in groups for done in await self._compute(batch, group)}
+    async def _compute_handed_over(self, context: _Context, jobs: Sequence[AdmittedJob]) -> list[ComputedJob]:
+        """Compute jobs that the canary has handed over to production, and that the batch's plan therefore lacks."""
+        await context.threads.executor.recall(jobs, context.outputs)
+        groups = plan(jobs, context.outputs.samples, self._limits)
+        computed = {id(done.job): done for group in groups for done in await self._run_model(context, group)}
         return [computed[id(job)] for job in jobs]
 
-    async def _settle(self, batch: _BatchContext, answers: Sequence[Answer]) -> None:
-        settled = await self._settler.settle(answers, batch.deliveries)
-        batch.settled += settled
-        self._on_settled(settled)
+    def _report_work(self, context: _Context, planned: _Plan) -> None:
+        """Tell the scheduler how many jobs need computing, and later how long each run has taken."""
+        batch, parsing_s = context.batch, context.parsing_s
+        of_production = sum(map(_work_of, planned.production))
+        batch.work = of_production + sum(map(_work_of, planned.canary))
+        if not batch.work:
+            batch.free_features_stage()
+        # Runs that share a processor slow each other, and two versions differ in speed. So only one of them is timed.
+        timed = context.rollout.primary if of_production else context.rollout.canary
 
-    def _record_run(
-        self, slot: Batch[Delivery], timed: ModelVersion | None, parsing_s: float, version: ModelVersion, run: RunCost
+        def record(version: ModelVersion, run: RunCost) -> None:
+            if version is timed and batch.is_in_flight:  # Large jobs and a slow canary say nothing about other jobs.
+                run = RunCost(run.jobs, run.seconds + run.jobs * parsing_s, run.least_each_s + parsing_s)
+                batch.record_run(run, time.monotonic())
+                self._on_run(run)
+
+        context.outputs.on_run = record
+
+    # The order of groups
+
+    async def _finish_all(
+        self, context: _Context, ready_answers: Sequence[Answer], planned: _Plan, finish: _Finish
     ) -> None:
-        if version is timed and slot.is_in_flight:  # Large jobs and a slow canary say nothing about other jobs.
-            run = RunCost(run.jobs, run.seconds + run.jobs * parsing_s, run.least_each_s + parsing_s)
-            slot.record_run(run, time.monotonic())
-            self._on_run(run)
+        """Settle the ready answers and finish the ordinary groups, all at once. Large jobs follow in the background."""
+        # The ready answers come first, because features may block the event loop.
+        steps: list[Awaitable[None]] = [self._settle(context, ready_answers)] if ready_answers else []
+        steps += [finish(group) for group in planned.production if not group.large]
+        if planned.canary:
+            await self._beside_canary(context, steps, [finish(group) for group in planned.canary if not group.large])
+        else:
+            await all_of(steps)
+        if large := [group for group in (*planned.production, *planned.canary) if group.large]:
+            context.batch.move_to_background()
+            await all_of([finish(group) for group in large])
 
     async def _beside_canary(
-        self, batch: _BatchContext, steps: Sequence[Awaitable[None]], canary: Sequence[JobGroup]
+        self, context: _Context, production_steps: Sequence[Awaitable[None]], canary_steps: Sequence[Awaitable[None]]
     ) -> None:
-        """Run production's steps, and answer the canary's small jobs. If only a slow canary is left, make room."""
-        production = asyncio.ensure_future(all_of(steps))
-        full_batch_s = batch.rollout.primary.model.session.full_batch_s
-        warm_up_s = full_batch_s * len(batch.deliveries) / self._limits.max_batch_size
+        """Run the steps of both versions. If only a slow canary is left, move the batch to the background."""
+        production = asyncio.ensure_future(all_of(production_steps))
+        full_batch_s = context.rollout.primary.model.session.full_batch_s
+        warm_up_s = full_batch_s * len(context.deliveries) / self._limits.max_batch_size
 
         async def make_room() -> None:
             await asyncio.wait([production])
-            await batch.fallback.until_slow(lambda: max(warm_up_s, batch.slot.lane.in_flight_s))
-            batch.slot.leave_flight()
+            await self._canary.until_slow(lambda: max(warm_up_s, context.batch.lane.in_flight_s))
+            context.batch.move_to_background()
 
         making_room = asyncio.create_task(make_room())
         try:
-            await all_of([production, *(self._answer(batch, group) for group in canary if not group.large)])
+            await all_of([production, *canary_steps])
         finally:
             making_room.cancel()
 
     # Large jobs
 
-    async def _compute_large(self, batch: _BatchContext, group: JobGroup) -> None:
+    async def _run_large(self, context: _Context, group: JobGroup) -> None:
         """Compute a large job at low priority, as a sequence of separate inference runs.
 
         Small jobs can be processed between these runs, and several large jobs take turns.
@@ -342,20 +404,50 @@ class Pipeline:
             async with self._large_slots, self._memory.reserved(run.memory_bytes):
                 if not any(job.delivery.held for job in group.jobs):
                     raise Unavailable("the connection to the broker was lost; the broker delivers the job again")
-                await executor.infer(await executor.fill([run], batch.outputs), batch.outputs, batch.fallback.runners)
+                await executor.infer(await executor.fill([run], context.outputs), context.outputs, context.runners)
 
-    def _geometry_runner(self, batch: _BatchContext, group: JobGroup) -> Runner:
+    def _geometry_runner(self, context: _Context, group: JobGroup) -> Runner:
         is_small = sum([len(job.samples) for job in group.jobs]) <= SMALL_SAMPLES
-        return batch.threads.geometry if is_small else self._large_geometry
+        return context.threads.geometry if is_small else self._large_geometry
 
-    # Faults
+    # Attempts and faults
+
+    async def _attempt(self, attempt: _Attempt, batch: Batch[Delivery]) -> list[_Attempt]:
+        """Process jobs once. Return the further attempts that are needed to finish them."""
+        held = [delivery for delivery in attempt.deliveries if delivery.held]
+        if not held:
+            return []
+        self._metrics.batch_size.observe(len(held))
+        may_fall_back = False
+        try:
+            with self._models.lease() as rollout:
+                canary = None
+                if rollout.canary is not None:
+                    canary = CanaryFallback(self._canary, rollout, self._rules, attempt.earlier_error)
+                    may_fall_back = attempt.earlier_error is None
+                context = _Context(held, batch, self._urgent if batch.is_urgent else self._normal, rollout, canary)
+                with tracing.batch(held, context.settled):
+                    await self._process(context)
+        except VersionAtFault as fault:
+            await self._wait_for_next_version(held, batch, fault)
+            return [_Attempt(held)]
+        except Unavailable as error:
+            log.warning("batch.released", jobs=len(held), reason=str(error))
+            await self._settler.release(held)
+        except asyncio.CancelledError:  # A shutdown must not count as a crash of a suspected poison message.
+            await self._settler.clear_suspects([delivery for delivery in held if delivery.open])
+            raise
+        except Exception as error:
+            unsettled = [delivery for delivery in held if delivery.open]
+            return await self._isolate_bug(unsettled, error, may_fall_back=may_fall_back)
+        return []
 
     async def _wait_for_next_version(
-        self, held: Sequence[Delivery], slot: Batch[Delivery], fault: VersionAtFault
+        self, held: Sequence[Delivery], batch: Batch[Delivery], fault: VersionAtFault
     ) -> None:
         """Hold the jobs until the faulty model version has been replaced, or their session is lost."""
         log.warning("batch.kept", jobs=len(held), reason=str(fault))
-        slot.leave_features()
+        batch.free_features_stage()
         await self._settler.clear_suspects(held)
         lost = [session.lost.wait() for session in {delivery.session for delivery in held}]
         await first_of(self._models.replaced(fault.rollout), *lost)
@@ -384,9 +476,9 @@ class Pipeline:
         return []
 
 
-def _is_work(group: JobGroup) -> bool:
-    """Return whether the scheduler must allow time for a group. Cached jobs need none, and large ones give way."""
-    return bool(group.runs) and not group.large
+def _work_of(group: JobGroup) -> int:
+    """Return the number of jobs for which the scheduler must allow time. Cached ones need none; large ones give way."""
+    return len(group.jobs) if group.runs and not group.large else 0
 
 
 def _parsing_size(delivery: Delivery) -> int:

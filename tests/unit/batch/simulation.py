@@ -114,7 +114,7 @@ class Simulation:
             seconds = (self.model.fixed_s + batch.work * self.model.job_s) * self.random.uniform(0.8, 1.2)
             done = self._model_free_at = max(self.now, self._model_free_at) + seconds
             self.at(done, lambda: self._computed(batch, seconds))
-        self.at(self.now + 0.001, batch.leave_features)
+        self.at(self.now + 0.001, batch.free_features_stage)
         for ticket in batch.tickets:
             is_computed = ticket.deadline >= self.now
             end = (done if is_computed else self.now) + ROUND_TRIPS_S

@@ -43,8 +43,8 @@ class Stage:
         """Record a batch, and hold it or raise an error if the test has asked for that."""
         self.batches.append(batch)
         slot.record_run(RunCost(len(batch), 0.001), time.monotonic())
-        self.leaves.append(slot.leave_features)
-        self.flight_exits.append(slot.leave_flight)
+        self.leaves.append(slot.free_features_stage)
+        self.flight_exits.append(slot.move_to_background)
         self.beside.append(self.running)
         self.running += 1
         self._changed.set()
@@ -344,7 +344,7 @@ async def test_one_lane_does_not_hide_a_hang_in_the_other(hung, other, stepping)
 
     async def run_batch(batch, slot):
         ran.extend(batch)
-        slot.leave_features()
+        slot.free_features_stage()
         if batch == [hung]:
             await asyncio.Event().wait()
 

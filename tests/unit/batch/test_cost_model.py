@@ -36,7 +36,7 @@ def test_known_cost_per_job_keeps_the_first_burst_from_forming_a_long_batch():
 def test_runs_of_one_size_call_for_another_size():
     """Otherwise, a wrong fixed cost would confirm itself for as long as the load lasts."""
     cost = after((1, 8.0), *[(32, 8.0)] * 3)
-    assert cost.is_monotonous([32])
-    assert not cost.is_monotonous([32, 16])
+    assert cost.lacks_varied_sizes([32])
+    assert not cost.lacks_varied_sizes([32, 16])
     cost.observe(RunCost(16, 4.0))
     assert cost.seconds(1) == pytest.approx(0.25)

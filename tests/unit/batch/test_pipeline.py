@@ -688,7 +688,7 @@ async def test_pipeline_failure_leaves_no_reference_cycle(line, good, bad, monke
 
 async def test_batch_keeps_its_place_in_flight_while_anything_but_the_canarys_run_is_slow(line, good, folder):
     """Here, sending the replies takes several times as long as the canary's run may."""
-    settle, slot = line.settler.settle, in_flight()
+    settle, batch = line.settler.settle, in_flight()
 
     async def settle_slowly(*arguments):
         await asyncio.sleep(0.2 if arguments[0][0].version is not good else 0)
@@ -698,34 +698,34 @@ async def test_batch_keeps_its_place_in_flight_while_anything_but_the_canarys_ru
     line.models.replace(Rollout(good, load(folder(), version="9"), 50.0))
     line.pipeline._canary.stage._timed = lambda _, work: work()  # On a busy machine, the run itself could be slow.
     jobs = [delivered(sigmf_message(1, message_id=name), line.session) for name in names(8)]
-    await line.pipeline.run(jobs, slot)
-    assert (len(line.settler.answered), slot.is_in_flight) == (8, True)
+    await line.pipeline.run(jobs, batch)
+    assert (len(line.settler.answered), batch.is_in_flight) == (8, True)
 
 
 async def test_only_computed_jobs_are_timed_and_count_as_work(line, good):
     """A rejected job takes no time of the model, and no job does while its reply is sent."""
-    runs, slot = [], in_flight()
-    line.pipeline._on_run = lambda run: runs.append((run.jobs, slot.work, 0 < run.least_each_s < math.inf))
+    runs, batch = [], in_flight()
+    line.pipeline._on_run = lambda run: runs.append((run.jobs, batch.work, 0 < run.least_each_s < math.inf))
     line.models.replace(Rollout(good))
     messages = [sigmf_message(1, message_id=name) for name in names(2)] + [
         sigmf_message(1, message_id="bad", body=b"x")
     ]
-    await line.pipeline.run([delivered(message, line.session) for message in messages], slot)
-    assert (runs, slot.work) == ([(2, 2, True)], 0)
+    await line.pipeline.run([delivered(message, line.session) for message in messages], batch)
+    assert (runs, batch.work) == ([(2, 2, True)], 0)
 
 
 async def test_production_is_answered_while_the_canary_still_computes_jobs_of_the_same_batch(line, good, folder):
     """The batch also gives up its place in flight, so that later batches need not wait either."""
-    slow, release, slot = load(folder(), version="9"), threading.Event(), in_flight()
+    slow, release, batch = load(folder(), version="9"), threading.Event(), in_flight()
     run = slow.model.session.run
     slow.model.session.run = lambda *arguments: release.wait(120) and run(*arguments)
     line.limit(canary_timeout_s=3600)
     line.models.replace(rollout := Rollout(good, slow, 50.0))
     jobs = [delivered(sigmf_message(1, message_id=name), line.session) for name in names(8)]
     of_production = {name for name in names(8) if rollout.choose(name) is good}
-    running = asyncio.create_task(line.pipeline.run(jobs, slot))
+    running = asyncio.create_task(line.pipeline.run(jobs, batch))
     try:
-        await until(lambda: not slot.is_in_flight and line.settler.answered.keys() == of_production)
+        await until(lambda: not batch.is_in_flight and line.settler.answered.keys() == of_production)
     finally:
         release.set()
     await running

@@ -204,7 +204,7 @@ def test_jobs_behind_running_batches_set_no_timer_before_their_deadline(deadline
     for job in range(3):
         scheduler.put(Ticket(job, 10.0, urgent=True, deadline=deadline))
         for batch in scheduler.start_due(10.0):
-            batch.leave_features()
+            batch.free_features_stage()
     assert scheduler.urgent.is_free
     assert scheduler.urgent.jobs_waiting == 1
     assert scheduler.due_in(10.0) == due_in

@@ -15,6 +15,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import ClusterCrossSlotError, NoScriptError, RedisClusterException, RedisError, ResponseError
 
+from heimdall.store.renewal import use_renewed_certificates
 from heimdall.store.sentinels import Sentinels
 from heimdall.support.tasks import cancel_all, keeping_cancellation
 from heimdall.wire.urls import RedisAddress, redis_address
@@ -96,6 +97,7 @@ class RedisClient:
         self._timeout_s = timeout_s
         self._is_sharded = address.kind == "cluster"
         self._redis = self._make(address, options)
+        use_renewed_certificates(self._redis)
 
     async def execute(self, *words: Word) -> Any:
         """Send a command with at most one key, and return the reply as redis-py parses it."""
@@ -213,6 +215,8 @@ class _SentinelClient(RedisClient):
             **_node_timeouts(_SENTINEL_TIME * self._timeout_s),
         }
         self._sentinels = Sentinels(address.nodes, sentinel_kwargs=for_sentinels)
+        for sentinel in self._sentinels.sentinels:
+            use_renewed_certificates(sentinel)
         return _checked(self._sentinels.master_for(address.service, **options))
 
     def _call(self, call: Awaitable[Any]) -> Awaitable[Any]:

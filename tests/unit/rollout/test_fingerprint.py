@@ -2,10 +2,12 @@ import json
 import os
 import socket
 import sqlite3
+import ssl
 import threading
 from contextlib import closing
 
 import pytest
+import trustme
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
@@ -162,3 +164,44 @@ def test_unsupported_or_unreachable_registry_has_no_fingerprint(uri):
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         assert registry_fingerprint(uri.format(port=unused.getsockname()[1]), "m") is None
+
+
+@pytest.fixture
+async def private_server(tmp_path, monkeypatch):
+    """Run the fake server with a private authority's certificate. It demands a client's certificate of that one."""
+    authority, context = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    authority.configure_trust(context)
+    context.verify_mode = ssl.CERT_REQUIRED
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    trustme.CA().cert_pem.write_to_path(tmp_path / "other.pem")
+    authority.issue_cert("worker").private_key_and_cert_chain_pem.write_to_path(tmp_path / "client.pem")
+    for name in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.chdir(tmp_path)
+    it = Server()
+    await it.http.start_server(ssl=context)
+    yield it
+    await it.http.close()
+
+
+@pytest.mark.parametrize(
+    ("variables", "works"),
+    [
+        ({}, False),
+        ({"MLFLOW_TRACKING_SERVER_CERT_PATH": "ca.pem", "REQUESTS_CA_BUNDLE": "other.pem"}, True),
+        ({"REQUESTS_CA_BUNDLE": "ca.pem"}, True),
+        ({"CURL_CA_BUNDLE": "ca.pem"}, True),
+        ({"MLFLOW_TRACKING_INSECURE_TLS": "true"}, True),
+        ({"REQUESTS_CA_BUNDLE": "other.pem"}, False),
+        ({"REQUESTS_CA_BUNDLE": "absent.pem"}, False),
+        ({"REQUESTS_CA_BUNDLE": "ca.pem", "MLFLOW_TRACKING_CLIENT_CERT_PATH": ""}, False),
+    ],
+)
+async def test_certificates_are_taken_from_the_variables_of_mlflows_client(
+    private_server, monkeypatch, variables, works
+):
+    """The check for changes trusts what that client trusts, and no more."""
+    for name, value in ({"MLFLOW_TRACKING_CLIENT_CERT_PATH": "client.pem"} | variables).items():
+        monkeypatch.setenv(name, value)
+    assert (await read_fingerprint(private_server) is not None) is works

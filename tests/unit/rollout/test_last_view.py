@@ -74,3 +74,11 @@ def test_snapshot_of_an_earlier_release_serves_only_in_an_outage(file):
     file.write_text(json.dumps(document))
     assert LastView(file).latest() == VIEW
     assert LastView(file).at("one") is None
+
+
+def test_snapshot_without_a_fingerprint_is_saved_for_an_outage(tmp_path):
+    """A registry in PostgreSQL has no fingerprint, but its pause must outlast a restart all the same."""
+    LastView(tmp_path / "registry.json").keep(None, VIEW)
+    restarted = LastView(tmp_path / "registry.json")
+    assert restarted.latest() == VIEW
+    assert restarted.at("any") is None

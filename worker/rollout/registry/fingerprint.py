@@ -4,13 +4,15 @@ For an MLflow server, the fingerprint is a hash of two REST API responses. For S
 that change with each transaction. Other databases and authentication methods have no fingerprint, so MLflow's client
 reads them at every poll.
 
-The last registry snapshot is saved with its fingerprint, so a restarted worker does not need the client either.
+The last registry snapshot is saved with its fingerprint, so a restarted worker does not need the client either. It is
+also saved without one, because a worker that starts during an outage must know whether the fleet is paused.
 """
 
 import asyncio
 import hashlib
 import os
 import socket
+import ssl
 from base64 import b64encode
 from collections.abc import Mapping
 from concurrent.futures import Future
@@ -32,6 +34,8 @@ _SQLITE: Final = "sqlite:///"
 _HEADER: Final = 100
 """Number of header bytes hashed from an SQLite database and its WAL index. Both contain a transaction counter."""
 _MAX_VERSIONS: Final = 1000
+_AUTHORITY_VARIABLES: Final = ("MLFLOW_TRACKING_SERVER_CERT_PATH", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE")
+"""The variables that may name the trusted certificate authorities. The first one that is set counts."""
 
 
 def registry_fingerprint(tracking_uri: str, name: str) -> str | None:
@@ -94,9 +98,12 @@ async def _of_server(address: str, name: str) -> str | None:
     )
     digest = hashlib.sha256()
     try:
+        tls = _tls(os.environ) if address.startswith("https") else True
         async with (
             asyncio.timeout(FINGERPRINT_S),
-            aiohttp.ClientSession(headers=_headers(os.environ), trust_env=True) as http,
+            aiohttp.ClientSession(
+                headers=_headers(os.environ), connector=aiohttp.TCPConnector(ssl=tls), trust_env=True
+            ) as http,
         ):
             for path, query in queries:
                 async with http.get(f"{address}/api/2.0/mlflow/{path}", params=query, raise_for_status=True) as answer:
@@ -119,6 +126,29 @@ def _headers(environment: Mapping[str, str]) -> dict[str, str]:
     elif token:
         headers["Authorization"] = f"Bearer {token}"
     return headers
+
+
+def _tls(environment: Mapping[str, str]) -> ssl.SSLContext | bool:
+    """Return the TLS settings that MLflow's client would use in this environment. True stands for the defaults.
+
+    Raises:
+        OSError: a file that a variable names cannot be read.
+    """
+    is_insecure = environment.get("MLFLOW_TRACKING_INSECURE_TLS", "").lower() in {"true", "1"}
+    trusted = next(filter(None, map(environment.get, _AUTHORITY_VARIABLES)), None)
+    own_certificate = environment.get("MLFLOW_TRACKING_CLIENT_CERT_PATH")
+    if not (is_insecure or trusted or own_certificate):
+        return True
+    if is_insecure:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    elif trusted and Path(trusted).is_dir():
+        context = ssl.create_default_context(capath=trusted)
+    else:
+        context = ssl.create_default_context(cafile=trusted)
+    if own_certificate:
+        context.load_cert_chain(own_certificate)
+    return context
 
 
 class LastView:
@@ -171,7 +201,7 @@ class LastView:
                 self._write()
 
     def _write(self) -> None:
-        if self._file is None or self._fingerprint is None or self._view is None:
+        if self._file is None or self._view is None:
             return
         view = asdict(self._view)
         document = {

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import islice
 from typing import Any, Final
 
 from aio_pika.abc import AbstractIncomingMessage
@@ -38,6 +39,11 @@ _BROKER_REASONS: Final = {
     "maxlen": "the queue was full",
     "rejected": "a consumer rejected it",
 }
+_MAX_VALUES: Final = 1000
+"""A header with more values is left out, as it is from a worker's own letters. A valid one has a few dozen at most.
+
+Any publisher can have the broker dead-letter 100,000 of them, which take tenths of a second to show or to replay.
+"""
 _KEPT_OF_ID: Final = 100
 _KEPT_OF_REASON: Final = 300
 DIAGNOSTICS_VERSION: Final = 1
@@ -170,9 +176,13 @@ def unreadable(body: bytes, error: Exception, job_id: str | None = None) -> Lett
 def _read(message: AbstractIncomingMessage) -> Letter:
     headers = {name: _text(value) for name, value in (message.headers or {}).items()}
     trusted = "x-death" not in headers
+    death = _first_death(headers)
+    omitted = [name for name, value in headers.items() if name != "x-death" and _has_too_many_values(value)]
+    headers = {name: value for name, value in headers.items() if name not in omitted}
     added = [name for name in headers if name.startswith(_PREFIX) and name not in REPLAYED_HEADERS]
     fields = {name.removeprefix(_PREFIX): headers[name] for name in added if trusted}
-    death = _first_death(headers)
+    if omitted:
+        fields["omitted-headers"] = omitted
     job_id = fields.pop("job-id", None) or message.message_id
     made_by_worker = "code" in fields
     publisher = _optional(fields.pop("publisher", None) or message.user_id)
@@ -200,6 +210,17 @@ def _read(message: AbstractIncomingMessage) -> Letter:
         diagnostics_version=int(fields.pop("diagnostics-version", 1)),
         diagnostics=fields,
     )
+
+
+def _has_too_many_values(value: Any) -> bool:
+    """Return whether a header has over `_MAX_VALUES` values, at any depth. It counts no further than that."""
+    found = [value]
+    for each in found:  # Also visits what is added meanwhile.
+        if isinstance(each, list | dict):
+            found += islice(each.values() if isinstance(each, dict) else each, _MAX_VALUES)
+        if len(found) > _MAX_VALUES:
+            return True
+    return False
 
 
 def is_job_id(text: str | None) -> bool:

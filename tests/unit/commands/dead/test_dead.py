@@ -242,3 +242,12 @@ def test_a_replay_keeps_the_uncertainty_of_a_ground_truth() -> None:
     held = SimpleNamespace(letter=letter(headers=HEADERS | {"heimdall-truth-sigma-m": "50"}), body=b"")
     assert ReplayOptions(False, "op").message(held).headers["heimdall-truth-sigma-m"] == "50"
     assert "truth-sigma-m" not in held.letter.diagnostics
+
+
+@pytest.mark.parametrize("flood", [[None] * 100_000, [[1] * 40] * 40, {str(key): 0 for key in range(2000)}])
+def test_a_header_with_very_many_values_is_left_out_and_named(flood) -> None:
+    """Showing or replaying it would take tenths of a second. The job's other headers are kept."""
+    headers = {"x-death": [{"reason": "expired"}], "confidence": [0.5, 0.9], "frame": flood}
+    read = letter(headers=headers, message_id="a")
+    assert (read.code, read.headers) == ("broker:expired", {"confidence": [0.5, 0.9]})
+    assert read.diagnostics == {"omitted-headers": ["frame"]}

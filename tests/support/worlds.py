@@ -79,8 +79,10 @@ def _keep_state(tracking_uri: str, directory: Path) -> Path:
     """Fill a worker state directory with a registry snapshot and the validated production model."""
     settings = Settings(mlflow_tracking_uri=tracking_uri, state_dir=directory)
     registry = build_registry(settings, keep_view=True)
-    record = plan_rollout(registry.view()).primary
-    with ModelCache(registry, directory, settings.model_name).files(record) as files:
+    registry.note_served("1")  # Or each worker would start MLflow's client to do that.
+    rollout, cache = plan_rollout(registry.view()), ModelCache(registry, directory, settings.model_name)
+    cache.remember(rollout)
+    with cache.files(record := rollout.primary) as files:
         load_proven(files, record, load_options(settings))
     registry.metrics()
     registry.close()

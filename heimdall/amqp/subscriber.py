@@ -16,6 +16,7 @@ from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractQueue
 from aio_pika.exceptions import ChannelNotFoundEntity
 from aiormq.abc import AbstractChannel as BareChannel
 from aiormq.abc import DeliveredMessage
+from pamqp.common import FieldTable
 from pydantic import ValidationError
 
 from heimdall.amqp.channel import nodes_of
@@ -249,7 +250,9 @@ async def declare_feed(connection: AbstractConnection, length: int) -> Feed:
 
 
 async def _declare(channel: AbstractChannel, length: int) -> AbstractQueue:
-    return await channel.declare_queue(exclusive=True, arguments={"x-max-length": length}, timeout=_STEP_S)
+    # The overflow is stated, because a policy could otherwise make the broker refuse events when this queue is full.
+    arguments: FieldTable = {"x-max-length": length, "x-overflow": "drop-head"}
+    return await channel.declare_queue(exclusive=True, arguments=arguments, timeout=_STEP_S)
 
 
 async def _bind(*queues: AbstractQueue) -> None:

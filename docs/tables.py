@@ -41,6 +41,7 @@ LABELS: Final = {
     "cause": "`no_user_id`: the job names no user; `untrusted`: its user is not in `HEIMDALL_TRUTH_USERS`",
     "publisher": "one of `HEIMDALL_TRUTH_USERS`",
     "receiver": "the ids in jobs, at most 128 per process; see [receiver-health.md](receiver-health.md)",
+    "message": "`dead_letter`, `reply`, `event`",
     "kind": "`absent`, `dead`, `deaf`, `excluded`, `level`, `timing`",
     "flag": "the flags of a result, in [wire.md](wire.md)",
     "name": "the registered model",

@@ -107,7 +107,7 @@ class Service:
             settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer, watch.record
         )
         self._intake = build_intake(settings, self._pipeline, metrics)
-        self._outbox = settler.outbox
+        self._outbox, self._dead_letters = settler.outbox, settler.dead_letters
         self._broker = Broker(
             session_opener(settings),
             self._readiness.flow,
@@ -155,6 +155,7 @@ class Service:
                 http,
                 self._feedback,
                 self._outbox,
+                self._dead_letters,
             ):
                 closing.push_async_callback(component.close)
             closing.push_async_callback(self._intake.cancel)
@@ -223,6 +224,7 @@ class Service:
         try:
             async with asyncio.timeout(max(0.0, self._settings.grace_s - RESERVE_S)):
                 await self._operations.until_nothing_is_held()
+                await self._dead_letters.drain()
                 await self._outbox.drain()
         except TimeoutError:
             log.warning("drain.unfinished", waiting=self._intake.release(), batches=self._intake.in_flight)
@@ -231,6 +233,7 @@ class Service:
         self._metrics.connects.inc()
         self._intake.drop_lost()
         self._outbox.use(session)
+        self._dead_letters.use(session)
 
     async def _roll_back(self, version: ModelVersion, reason: str) -> None:
         """Roll back a faulty version. If it is in production, pause consumption until it has been replaced."""

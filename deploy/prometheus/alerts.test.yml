@@ -162,7 +162,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: The queue heimdall.dead holds over 1000 jobs, or is over 80 % full. When full, it drops the oldest.
+              summary: The queue heimdall.dead holds over 1000 jobs, or is over 80 % full. When full, it loses letters.
               runbook: docs/runbook.md#heimdalldeadletterqueuefills
   - name: HeimdallErrors
     interval: 1m
@@ -502,6 +502,22 @@ tests:
             exp_annotations:
               summary: Replies or events were dropped, because the broker never confirmed them. The results are in Redis.
               runbook: docs/runbook.md#heimdallmessagesgivenup
+  - name: HeimdallMessagesRefused
+    interval: 1m
+    input_series:
+      - series: 'heimdall_refused_messages_total{instance="w:8080",message="dead_letter"}'
+        values: 0x20 1x10
+      - series: 'heimdall_refused_messages_total{instance="w:8080",message="reply"}'
+        values: 0x30
+    alert_rule_test:
+      - { eval_time: 20m, alertname: HeimdallMessagesRefused, exp_alerts: [] }
+      - eval_time: 23m
+        alertname: HeimdallMessagesRefused
+        exp_alerts:
+          - exp_labels: { severity: warning, message: dead_letter }
+            exp_annotations:
+              summary: "The broker refuses messages of the kind dead_letter. The jobs' outcomes are in Redis."
+              runbook: docs/runbook.md#heimdallmessagesrefused
   - name: HeimdallResultsExpireEarly
     interval: 1m
     input_series:

@@ -83,7 +83,7 @@ groups:
           or sum(rabbitmq_detailed_queue_messages_bytes{queue="heimdall.dead"}) > 0.8 * 268435456
         labels: { severity: warning }
         annotations:
-          summary: The queue heimdall.dead holds over 1000 jobs, or is over 80 % full. When full, it drops the oldest.
+          summary: The queue heimdall.dead holds over 1000 jobs, or is over 80 % full. When full, it loses letters.
           runbook: docs/runbook.md#heimdalldeadletterqueuefills
       - alert: HeimdallErrors
         # A quiet channel is no fault.
@@ -196,6 +196,12 @@ groups:
         annotations:
           summary: Replies or events were dropped, because the broker never confirmed them. The results are in Redis.
           runbook: docs/runbook.md#heimdallmessagesgivenup
+      - alert: HeimdallMessagesRefused
+        expr: sum by (message) (increase(heimdall_refused_messages_total[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The broker refuses messages of the kind {{ $labels.message }}. The jobs' outcomes are in Redis."
+          runbook: docs/runbook.md#heimdallmessagesrefused
       - alert: HeimdallStoreDown
         expr: min by (instance) (heimdall_store_up) == 0
         for: 1m

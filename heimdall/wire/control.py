@@ -297,7 +297,8 @@ class CommandReply(BaseModel):
     ok: bool
     detail: str = Field(description="What the worker did, or why it did not execute the command.")
     warnings: list[str] = Field(
-        default_factory=list, description="Says if the reply is a repeat, because its `command_id` was used before."
+        default_factory=list,
+        description="Says if the reply is a repeat, because its `command_id` was used before, or if it was shortened.",
     )
     state: str = Field(description="`serving`, or why the worker takes no jobs.")
     serving: list[ServedVersion]

@@ -37,6 +37,7 @@ class MemorySession:
     ledger: AckLedger = field(default_factory=AckLedger)
     unacked: dict[int, Queued] = field(default_factory=dict)
     tags: int = 0
+    prefetch_in_use: int = 10_000
 
     def holds(self, message):
         """Return whether a message is still unacknowledged."""
@@ -56,6 +57,18 @@ class MemorySession:
     async def deliver(self, publications, confirms, **_):
         """Publish messages, and fill in their confirms."""
         confirms[:] = [Confirm.ACCEPTED if taken else Confirm.DROPPED for taken in await self.publish(publications)]
+
+    async def confirmed(self, publications):
+        """Publish messages, and return their confirms."""
+        await self.deliver(publications, confirms := [])
+        return confirms
+
+    async def publish_on_new_channel(self, publication):
+        """Publish a message again."""
+        return all(await self.publish([publication]))
+
+    async def size_limit_exceeded_by(self, _size_bytes):
+        """Accept any size."""
 
     async def flush(self):
         """Return at once: whatever was published has been routed."""

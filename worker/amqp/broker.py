@@ -16,6 +16,7 @@ from heimdall.amqp.connect import is_lost
 from heimdall.support.tasks import cancel_all
 from worker.amqp.flow import Flow
 from worker.amqp.message import Message
+from worker.amqp.prefetch import MOST_CONSUMERS, RAISE_CONSUMER_LIMIT, too_few_consumers
 from worker.amqp.session import AmqpSession
 from worker.amqp.topology import DELIVERY_LIMIT, TopologyStep
 from worker.errors import Unavailable
@@ -126,6 +127,7 @@ class Broker:
         self._on_open = on_open
         self._listen = listen
         self._policy = ReconnectPolicy(prefetch_count)
+        self._consumers = MOST_CONSUMERS
         self.session: AmqpSession | None = None
         """The open session, or None while disconnected."""
         self.trouble = ""
@@ -155,6 +157,9 @@ class Broker:
                 self.session = None
                 await session.close()
             self.trouble = session.reason
+            if limit := session.consumer_limit:  # Each further attempt would raise the jobs' delivery counts.
+                self._consumers = limit
+                log.warning("consumer.limited", error=too_few_consumers(limit), remedy=RAISE_CONSUMER_LIMIT)
             pause = self._policy.after(_end_of(session, loop.time() - opened)) * random.uniform(0.5, 1.5)  # noqa: S311
             log.warning(
                 "broker.lost", reason=session.reason, one_by_one=self._policy.one_by_one, pause_s=round(pause, 3)
@@ -180,7 +185,8 @@ class Broker:
         self._on_open(session)
         self.session = session
         log.info("broker.connected")
-        await session.consume(self._flow, partial(self._take, session), one_by_one=self._policy.one_by_one)
+        take = partial(self._take, session)
+        await session.consume(self._flow, take, one_by_one=self._policy.one_by_one, consumers=self._consumers)
 
     def _retrying(self) -> AsyncRetrying:
         return AsyncRetrying(

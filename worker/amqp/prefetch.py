@@ -5,6 +5,7 @@ consumers of falling priority. A worker gets its second job only if every other 
 all hold two, and so on. This approximates load balancing by least outstanding requests, without any measurement.
 """
 
+import re
 from typing import Final, NamedTuple
 
 _TOTALS: Final = (1, 2, 4, 8, 32)
@@ -12,6 +13,8 @@ _TOTALS: Final = (1, 2, 4, 8, 32)
 _FIRST_PRIORITY: Final = 2
 """Workers up to 0.8.0 have one consumer of priority 0, which takes all jobs that those above it have no room for."""
 MOST_CONSUMERS: Final = len(_TOTALS) + 1
+_CONSUMER_LIMIT: Final = re.compile(r"reached maximum \((\d+)\) of consumers per channel")
+RAISE_CONSUMER_LIMIT: Final = f"raise RabbitMQ's consumer_max_per_channel to {MOST_CONSUMERS}"
 
 ERROR_PENALTY_S: Final = 1.0
 """Seconds for which a failed job keeps its slot after its reply. A worker that fails quickly would always look idle."""
@@ -28,11 +31,25 @@ class Tier(NamedTuple):
     prefetch_count: int
 
 
-def tiers(prefetch_count: int) -> list[Tier]:
+def tiers(prefetch_count: int, most: int = MOST_CONSUMERS) -> list[Tier]:
     """Return the consumers that share a prefetch count, highest priority first."""
-    totals = [total for total in _TOTALS if total < prefetch_count] + [prefetch_count]
+    totals = [total for total in _TOTALS[: most - 1] if total < prefetch_count] + [prefetch_count]
     counts = [total - before for before, total in zip([0, *totals], totals, strict=False)]
     return [Tier(_FIRST_PRIORITY - rank, count) for rank, count in enumerate(counts)]
+
+
+def consumer_limit_in(error: object) -> int | None:
+    """Return the limit on a channel's consumers, if that is why the broker has closed the connection."""
+    named = _CONSUMER_LIMIT.search(repr(error))
+    return int(named[1]) if named else None
+
+
+def too_few_consumers(limit: int) -> str:
+    """Say what such a limit means for a worker."""
+    return (
+        f"RabbitMQ allows only {limit} consumer(s) per channel, so workers use fewer than {MOST_CONSUMERS}, and a slow "
+        "worker may get more jobs than it should"
+    )
 
 
 def penalised_slots(prefetch_count: int) -> int:

@@ -87,6 +87,7 @@ class Confirm(Enum):
     ACCEPTED = "a queue has it"
     DROPPED = "it was not sent, or no queue was bound"
     REFUSED = "the broker refuses it (`basic.nack`)"
+    TOO_LARGE = "it was not sent, because it exceeds the broker's `max_message_size`"
 
 
 class Publisher:

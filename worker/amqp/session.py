@@ -7,8 +7,8 @@ finds any outcome that it has already computed in Redis.
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import Final, TypeVar
 from uuid import uuid4
@@ -19,7 +19,7 @@ import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 
 from heimdall.amqp.connect import is_interruption, is_lost
-from heimdall.support.tasks import first_of
+from heimdall.support.tasks import first_of, shield
 from worker.amqp.connect import STEP_TIMEOUT_S, connect, unavailable
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
@@ -27,9 +27,10 @@ from worker.amqp.frames import DELIVER, ack_frame, requeue_frame
 from worker.amqp.housekeeping import Housekeeper
 from worker.amqp.ledger import AckLedger
 from worker.amqp.message import Message, read_delivery_frames
-from worker.amqp.prefetch import ERROR_PENALTY_S, Tier, penalised_slots, tiers
+from worker.amqp.prefetch import ERROR_PENALTY_S, MOST_CONSUMERS, Tier, consumer_limit_in, penalised_slots, tiers
 from worker.amqp.publishing import Confirm, Publication, Publisher
-from worker.amqp.spare_channels import NackRetry, Overflow
+from worker.amqp.size_limit import USUAL_BYTES, SizeLimit
+from worker.amqp.spare_channels import NackRetry, Overflow, on_new_channel
 from worker.amqp.stream import StreamConnection
 from worker.amqp.topology import NO_QUEUE, Topology, prove_may_publish
 from worker.errors import Unavailable
@@ -79,12 +80,16 @@ class AmqpSession:
         """The consumers that the broker has confirmed, and that have not been cancelled since."""
         self.transfer_s = 0.0
         """Seconds from the first to the last byte of the latest delivery."""
+        self.prefetch_in_use = 0
+        """The prefetch count of the consumers together, or 0 while there are none."""
+        self.consumer_limit: int | None = None
+        """The broker's limit on the consumers of a channel, if this session has exceeded it."""
+        self._sizes: SizeLimit | None = None
         self._reply_nodes = reply_nodes
         self._confirm_timeout = confirm_timeout
         self._ledger = AckLedger()
         self._penalised: set[int] = set()
         """Tags of the failed jobs that are answered, and wait only for their acknowledgement."""
-        self._penalised_slots = 0
         self._nothing_held = asyncio.Event()
         self._nothing_held.set()
         # The connection only holds weak references to its channels.
@@ -107,6 +112,8 @@ class AmqpSession:
         await topology.establish(partial(self.consumer.channel, publisher_confirms=False), STEP_TIMEOUT_S)
         for route in topology.published:
             await prove_may_publish(self.publisher, route, STEP_TIMEOUT_S)
+        self._sizes = SizeLimit(self.publisher)
+        await asyncio.wait_for(self._sizes.exceeded_by(USUAL_BYTES), STEP_TIMEOUT_S)
         self._out = await self._channel(self.publisher)
         self._jobs = await self._channel(self.consumer, publisher_confirms=False)
         self._topology = topology
@@ -115,7 +122,9 @@ class AmqpSession:
         self._inbox.on_consumer_cancel_callbacks.add(self._on_lost)
         self._publisher = Publisher(self.publisher, await self._out.get_underlay_channel())
 
-    async def consume(self, flow: Flow, take: Callable[[Message], None], *, one_by_one: int = 0) -> None:
+    async def consume(
+        self, flow: Flow, take: Callable[[Message], None], *, one_by_one: int = 0, consumers: int = MOST_CONSUMERS
+    ) -> None:
         """Consume jobs whenever consumption is not paused, until cancelled or an error occurs.
 
         All deliveries are settled before the queue is consumed again. The prefetch count applies to each consumer, so a
@@ -124,6 +133,7 @@ class AmqpSession:
         Args:
             take: receives each message. Must not block or raise.
             one_by_one: number of jobs to acknowledge before several are taken at a time.
+            consumers: the largest number of consumers to start.
         """
 
         def on_delivery(method: bytes, header: bytes, body: bytes) -> None:
@@ -144,13 +154,13 @@ class AmqpSession:
             full = self._full_prefetch.is_set()
             prefetch_count = self._prefetch_count if full else 1
             # The largest first, so that a job that crashes this process does not return alone, behind the others.
-            for tier in reversed(tiers(prefetch_count)):
+            for tier in reversed(tiers(prefetch_count, consumers)):
                 if flow.open:
                     self.consumer_tags.append(await self._start_consumer(tier))
             log.info("consumer.started", queue=self._topology.queue, one_by_one=not full)
-            self._penalised_slots = penalised_slots(prefetch_count)
+            self.prefetch_in_use = prefetch_count
             await first_of(flow.wait(open_=False), *(() if full else (self._full_prefetch.wait(),)))
-            self._penalised_slots = 0
+            self.prefetch_in_use = 0
             while self.consumer_tags:  # The largest prefetch first.
                 await self._behind_deliveries(self._inbox.basic_cancel(self.consumer_tags[0]))
                 self.consumer_tags.pop(0)
@@ -167,9 +177,15 @@ class AmqpSession:
         await self._behind_deliveries(self._jobs.set_qos(prefetch_count=tier.prefetch_count))
         # RabbitMQ 3 requeues a dead process's jobs in the order of these tags. A job that crashed it must stay first.
         tag, queue = f"{len(self.consumer_tags)}-{uuid4().hex}", self._topology.queue
-        await self._behind_deliveries(
-            self._inbox.basic_consume(queue, _intercepted, arguments={"x-priority": tier.priority}, consumer_tag=tag)
-        )
+        try:
+            await self._behind_deliveries(
+                self._inbox.basic_consume(
+                    queue, _intercepted, arguments={"x-priority": tier.priority}, consumer_tag=tag
+                )
+            )
+        except aiormq.exceptions.AMQPError as error:
+            self.consumer_limit = self.consumer_limit or consumer_limit_in(error)
+            raise
         return tag
 
     async def _behind_deliveries(self, request: Awaitable[Response]) -> Response:
@@ -194,12 +210,8 @@ class AmqpSession:
         if self.settled >= self._one_by_one:
             self._full_prefetch.set()
 
-    async def publish(self, publications: Sequence[Publication]) -> list[bool]:
-        """Publish messages, and wait for all confirms together.
-
-        Returns:
-            For each message, whether a queue accepted it. False if no queue was bound, if a full one refused it, or if
-            the cluster node of a direct reply cannot be reached.
+    async def confirmed(self, publications: Sequence[Publication]) -> list[Confirm | None]:
+        """Publish messages, wait for all confirms together, and return them.
 
         Raises:
             Unavailable: a confirm is missing, or the broker closed the channel. The session is then lost.
@@ -207,7 +219,25 @@ class AmqpSession:
         confirms: list[Confirm | None] = [None] * len(publications)
         async with self._within_confirm_timeout():
             await self.deliver(publications, confirms)
-        return [confirm is Confirm.ACCEPTED for confirm in confirms]
+        return confirms
+
+    async def publish_on_new_channel(self, publication: Publication) -> bool:
+        """Publish a refused message again, and return whether a queue accepted it. Raises as `confirmed` does."""
+        if await self.size_limit_exceeded_by(len(publication.body)):
+            return False
+        async with self._within_confirm_timeout():
+            with self._lost_if_interrupted():
+                # Shielded, because a cancelled attempt would wait for a blocked broker to close its channel.
+                (is_accepted,) = await shield(asyncio.ensure_future(on_new_channel(self.publisher, [publication])))
+        return is_accepted
+
+    async def size_limit_exceeded_by(self, size_bytes: int) -> int | None:
+        """Return the broker's limit if a body of this size exceeds it, or else None. Raises as `confirmed` does."""
+        if self._sizes is None or size_bytes <= self._sizes.accepted_bytes:
+            return None
+        async with self._within_confirm_timeout():
+            with self._lost_if_interrupted():
+                return await self._sizes.exceeded_by(size_bytes)
 
     async def deliver(
         self,
@@ -229,11 +259,15 @@ class AmqpSession:
         Raises:
             Unavailable: the channel is closed. The session is then lost.
         """
+        if limit := await self.size_limit_exceeded_by(max([len(each.body) for each in publications], default=0)):
+            for index, publication in enumerate(publications):
+                if confirms[index] is None and len(publication.body) > limit:
+                    confirms[index] = Confirm.TOO_LARGE
         unsent = [index for index, confirm in enumerate(confirms) if confirm is None]
         unchecked = self._reply_nodes.unchecked(publications, unsent)
         spilled = [index for index in unsent if self._overflows(publications[index])] if is_stalled else []
         probed = probed or asyncio.Event()
-        try:
+        with self._lost_if_interrupted():
             if unchecked or spilled:
                 await asyncio.gather(
                     self._publisher.publish(
@@ -246,6 +280,12 @@ class AmqpSession:
                 probed.set()
                 await self._publisher.publish(publications, confirms, unsent)
             await self._nack_retry.publish(publications, confirms)
+
+    @contextmanager
+    def _lost_if_interrupted(self) -> Iterator[None]:
+        """Give the session up, and raise `Unavailable`, if the broker interrupts the publishing in the block."""
+        try:
+            yield
         except BaseException as error:
             if not is_interruption(error):
                 raise
@@ -279,7 +319,7 @@ class AmqpSession:
         confirms[index] = await self._overflow.publish(publication)
 
     async def flush(self, probed: asyncio.Event) -> None:
-        """Wait until the broker has routed every message that was written so far. Raises as `publish` does.
+        """Wait until the broker has routed every message that was written so far. Raises as `confirmed` does.
 
         Args:
             probed: the event that was given to `deliver`. The replies that wait for a probe are written first.
@@ -309,7 +349,7 @@ class AmqpSession:
                 acknowledged only after `ERROR_PENALTY_S`, or when consumption stops.
         """
         finished = {message.delivery_tag for message in messages}
-        room = max(0, self._penalised_slots - (self.held - len(finished)))
+        room = max(0, penalised_slots(self.prefetch_in_use) - (self.held - len(finished)))
         if penalised := {message.delivery_tag for message in failed[:room]}:
             self._penalised |= penalised
             asyncio.get_running_loop().call_later(ERROR_PENALTY_S, self._ack, penalised)
@@ -377,6 +417,7 @@ class AmqpSession:
 
     def _on_consumer_closed(self, source: object = None, error: object = None, *_: object) -> None:
         self.undeliverable |= isinstance(error, aiormq.exceptions.ConnectionInternalError) and _NO_REASON in error.args
+        self.consumer_limit = self.consumer_limit or consumer_limit_in(error)
         self._on_lost(source, error)
 
     def _on_lost(self, _source: object = None, error: object = None, *_: object) -> None:

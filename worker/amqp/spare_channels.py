@@ -7,6 +7,7 @@ its own reply queue fill up.
 import asyncio
 import time
 from collections.abc import Sequence
+from itertools import compress
 from typing import Final
 from uuid import uuid4
 
@@ -18,6 +19,7 @@ from pamqp.commands import Basic
 from heimdall.support.tasks import shield
 from worker.amqp.publishing import DELIVERY_MODE, WINDOW, Confirm, Publication, fitted, max_payload
 from worker.amqp.stream import StreamConnection
+from worker.amqp.topology import DEAD
 
 PATIENCE_S: Final = 3.0
 """Number of seconds after connecting to the broker during which nacked messages are published again.
@@ -100,20 +102,42 @@ class NackRetry:
         Raises:
             An error for which `heimdall.amqp.connect.is_lost` is true.
         """
-        pause_s = 0.0
-        while Confirm.REFUSED in confirms and (time.monotonic() < self._until or (self._has_succeeded and not pause_s)):
-            await asyncio.sleep(pause_s)
-            async with self._connection.channel(on_return_raises=True) as channel:
-                underlay = await channel.get_underlay_channel()
-                for index, publication in enumerate(publications):
-                    if confirms[index] is Confirm.REFUSED and await _accepts(underlay, publication):
-                        confirms[index], self._has_succeeded = Confirm.ACCEPTED, True
-            pause_s = _PAUSE_S
+        if Confirm.REFUSED not in confirms or not (time.monotonic() < self._until or self._has_succeeded):
+            return
+        while refused := _refused(publications, confirms):
+            is_last = time.monotonic() >= self._until
+            # An event is nacked if one queue refuses it. All other subscribers would get it at each attempt.
+            if due := [index for index in refused if is_last or not publications[index].exchange]:
+                accepted = await on_new_channel(self._connection, [publications[index] for index in due])
+                for index in compress(due, accepted):
+                    confirms[index], self._has_succeeded = Confirm.ACCEPTED, True
+            if is_last or not _refused(publications, confirms):
+                return
+            await asyncio.sleep(_PAUSE_S)
+
+
+def _refused(publications: Sequence[Publication], confirms: Sequence[Confirm | None]) -> list[int]:
+    """Return the indices of the nacked messages, without dead letters, which `worker.amqp.dead_letters` retries."""
+    return [
+        index
+        for index, publication in enumerate(publications)
+        if confirms[index] is Confirm.REFUSED and publication.exchange != DEAD
+    ]
+
+
+async def on_new_channel(connection: StreamConnection, publications: Sequence[Publication]) -> list[bool]:
+    """Publish messages on a new channel, and return for each whether a queue has accepted it."""
+    async with connection.channel(on_return_raises=True) as channel:
+        underlay = await channel.get_underlay_channel()
+        return [await _accepts(underlay, publication) for publication in publications]
 
 
 async def _accepts(channel: AbstractChannel, publication: Publication) -> bool:
     message_id = uuid4().hex
-    publication = fitted(publication, message_id, max_payload(channel))
+    try:
+        publication = fitted(publication, message_id, max_payload(channel))
+    except ValueError:  # No frame of this broker can hold its properties.
+        return False
     properties = Basic.Properties(
         message_id=message_id,
         content_type=publication.content_type,

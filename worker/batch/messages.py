@@ -14,15 +14,16 @@ from typing import Any, Final
 import orjson
 import pamqp.encode
 
+from heimdall.support.job_errors import TooLarge
 from heimdall.wire import events
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.job import JOB_HEADERS, MAX_SESSION_ID, MAX_SIGMF_HEADER_BYTES
-from heimdall.wire.problems import Disposition, error_row
+from heimdall.wire.problems import Disposition, ProblemError, error_row
 from heimdall.wire.result import JobFields
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.publishing import Publication
 from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY
-from worker.batch.answers import Answer, Outcome
+from worker.batch.answers import Answer, Outcome, error_answer
 from worker.jobs.delivery import Delivery
 from worker.jobs.reply_to import reply_publication
 
@@ -70,6 +71,16 @@ def reply(answer: Answer) -> Publication | None:
     if delivery.reply_to is None:
         return None
     return reply_publication(delivery.reply_to, outcome.body, outcome.content_type, delivery.message.correlation_id)
+
+
+def too_large_reply(answer: Answer, limit_bytes: int) -> Publication | None:
+    """Build the reply that stands in for an outcome which the broker would refuse. The outcome itself stays stored."""
+    detail = (
+        f"the reply has {len(answer.outcome.body)} bytes, but the broker's max_message_size is {limit_bytes}. Look the "
+        "outcome up in Redis by the job's id. For a smaller reply, send fewer windows per job, or ask for a compact "
+        "answer"
+    )
+    return reply(error_answer(answer, TooLarge(detail, [ProblemError(detail=detail, expected=limit_bytes)])))
 
 
 def event_publications(answer: Answer) -> list[Publication]:

@@ -2,7 +2,7 @@
 
 This order gives at-least-once delivery, because a job is acknowledged only after the broker has its reply (see
 `worker.amqp.outbox`). The reply always contains the stored outcome, so a redelivered job gets the same
-outcome again.
+outcome again. If the broker refuses one of a job's messages, no other job is affected.
 """
 
 import time
@@ -19,12 +19,12 @@ from heimdall.locating.fixes import LocatedSample
 from heimdall.locating.results import STEPS
 from heimdall.support.job_errors import QuotaExceeded, TooLarge
 from heimdall.wire.problems import Reason
+from worker.amqp.dead_letters import DeadLetter, DeadLetterSender
 from worker.amqp.outbox import Outbox
-from worker.amqp.publishing import Confirm
+from worker.amqp.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession
 from worker.batch.answers import Answer, ComputedJob, error_answer, stored_answer
-from worker.batch.messages import dead_letter, event_publications, is_dead, reply
-from worker.errors import Unavailable
+from worker.batch.messages import dead_letter, event_publications, is_dead, reply, too_large_reply
 from worker.jobs.delivery import Delivery
 from worker.store.outcomes import OutcomeStore
 from worker.store.shares import Shares, Stored
@@ -76,6 +76,7 @@ class Settler:
         self._performance = performance
         self.policy = policy
         self.outbox = Outbox(metrics.given_up.inc)
+        self.dead_letters = DeadLetterSender(metrics.refused_messages.labels("dead_letter").inc)
         self.round_trips_s = 0.0
         """Seconds that the latest answers needed to be stored and sent."""
 
@@ -118,9 +119,8 @@ class Settler:
             sessions.setdefault(answer.delivery.session, []).append(answer)
         for session, session_answers in sessions.items():
             with tracing.stage("reply"):
-                await self._publish(session, session_answers, batch)
-            failed = [answer.delivery.message for answer in session_answers if _is_rejection(answer)]
-            session.ack([answer.delivery.message for answer in session_answers], failed)
+                refused_letters = await self._publish(session, session_answers, batch)
+            self._acknowledge(session, session_answers, refused_letters)
         self.round_trips_s = time.perf_counter() - started
         await self._outcomes.clear_suspects(_suspect_ids([answer.delivery for answer in final]))
         if self._shares is not None:
@@ -177,15 +177,14 @@ class Settler:
             if answers[index] is answer
         ]
 
-    async def _publish(self, session: AmqpSession, answers: Sequence[Answer], batch: Sequence[Delivery]) -> None:
+    async def _publish(
+        self, session: AmqpSession, answers: Sequence[Answer], batch: Sequence[Delivery]
+    ) -> list[DeadLetter]:
+        """Publish the dead letters, and then the replies and events. Return the letters that were refused for now."""
         started = time.perf_counter()
-        dead_letters = [dead_letter(answer, batch, self.policy.instance) for answer in answers if is_dead(answer)]
-        if dead_letters and not all(await session.publish(dead_letters)):
-            session.lose("the dead-letter queue is missing or refuses messages")
-            raise Unavailable(
-                "the dead-letter queue is missing or refuses messages, so the failed job is not acknowledged"
-            )
-        replies = [(answer.delivery, publication) for answer in answers if (publication := reply(answer)) is not None]
+        letters = [self._dead_letter(answer, batch) for answer in answers if is_dead(answer)]
+        refused_letters = await self.dead_letters.send(session, letters) if letters else []
+        replies = await self._replies(session, answers)
         events = (
             [event for answer in answers for event in event_publications(answer)] if self.policy.events_enabled else []
         )
@@ -194,9 +193,40 @@ class Settler:
         )
         await self.outbox.send(session, [publication for _, publication in replies] + events, count)
         self._metrics.stage.labels("reply").observe(time.perf_counter() - started)
+        return refused_letters
+
+    def _dead_letter(self, answer: Answer, batch: Sequence[Delivery]) -> DeadLetter:
+        delivery, counter = answer.delivery, self._metrics.dead_letters.labels(answer.outcome.error or "")
+        count = partial(counter.inc, int(answer.outcome.fresh))  # The letter of a redelivered job may be a second one.
+        return DeadLetter(dead_letter(answer, batch, self.policy.instance), delivery.message, delivery.session, count)
+
+    async def _replies(self, session: AmqpSession, answers: Sequence[Answer]) -> list[tuple[Delivery, Publication]]:
+        """Build the replies. One that the broker would refuse for its size is replaced by an error that says so."""
+        asking = [answer for answer in answers if answer.delivery.reply_to is not None]
+        limit = await session.size_limit_exceeded_by(max([len(answer.outcome.body) for answer in asking], default=0))
+        replies = []
+        for answer in asking:
+            if limit and len(answer.outcome.body) > limit:
+                self._metrics.refused_messages.labels("reply").inc()
+                log.warning("reply.too_large", job_id=answer.delivery.job_id, limit_bytes=limit)
+                replies.append((answer.delivery, too_large_reply(answer, limit)))
+            else:
+                replies.append((answer.delivery, reply(answer)))
+        return [(delivery, publication) for delivery, publication in replies if publication is not None]
+
+    def _acknowledge(self, session: AmqpSession, answers: Sequence[Answer], refused: Sequence[DeadLetter]) -> None:
+        """Acknowledge answered jobs, except those whose dead letter must first be offered again."""
+        if refused:
+            held = {message.delivery_tag for message in self.dead_letters.retry(refused)}
+            answers = [answer for answer in answers if answer.delivery.message.delivery_tag not in held]
+        rejected = [answer.delivery.message for answer in answers if _is_rejection(answer)]
+        session.ack([answer.delivery.message for answer in answers], rejected)
 
     def _count_undelivered(self, addressees: Sequence[_Addressee], confirms: Sequence[Confirm | None]) -> None:
-        """Count the replies that no queue accepted. `confirms` begins with those of the replies."""
+        """Count the replies that no queue accepted, and the events that were too large. Their `confirms` follow."""
+        if too_large := confirms[len(addressees) :].count(Confirm.TOO_LARGE):
+            self._metrics.refused_messages.labels("event").inc(too_large)
+            log.warning("event.too_large", events=too_large)
         undelivered = [
             addressee
             for addressee, confirm in zip(addressees, confirms, strict=False)
@@ -246,8 +276,6 @@ class Settler:
             code=code,
             reason=answer.outcome.detail,
         )
-        if is_dead(answer):
-            self._metrics.dead_letters.labels(code).inc()
 
     def _count_results(self, version: str, jobs: Sequence[ComputedJob]) -> None:
         now, deliveries = time.monotonic(), [computed.job.delivery for computed in jobs]

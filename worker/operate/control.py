@@ -73,6 +73,13 @@ def _binding(queue: str, instance: str) -> TopologyStep:
     return binding_step("binding for commands", queue, EXCHANGE, [ALL_WORKERS, f"worker.{instance}"])
 
 
+def _shortened(reply: CommandReply, limit_bytes: int) -> CommandReply:
+    """Return a reply without its figures, which are all that can make it too large for the broker."""
+    warning = f"the figures are left out, because the reply would exceed the broker's max_message_size of {limit_bytes}"
+    log.warning("reply.too_large", command_id=reply.command_id, limit_bytes=limit_bytes)
+    return reply.model_copy(update={"figures": None, "receivers": None, "warnings": [*reply.warnings, warning]})
+
+
 @dataclass(frozen=True, slots=True)
 class Identity:
     """A worker's name, and which jobs it takes for which registered model."""
@@ -159,11 +166,13 @@ class Control:
         if refused := refuse_reply_to(message.reply_to, message.user_id):
             log.warning("reply.refused", command_id=reply.command_id, reply_to=message.reply_to, error=str(refused))
             return
-        body = reply.model_dump_json().encode()
-        answer = reply_publication(message.reply_to, body, "application/json", message.correlation_id)
         confirms: list[Confirm | None] = [None]
         try:
-            # Not `publish`, which ends the session if the operator's queue withholds the confirm.
+            body = reply.model_dump_json().encode()
+            if limit := await session.size_limit_exceeded_by(len(body)):
+                body = _shortened(reply, limit).model_dump_json().encode()
+            answer = reply_publication(message.reply_to, body, "application/json", message.correlation_id)
+            # Not `confirmed`, which ends the session if the operator's queue withholds the confirm.
             with suppress(TimeoutError):
                 async with asyncio.timeout(STEP_TIMEOUT_S):
                     await session.deliver([answer], confirms)

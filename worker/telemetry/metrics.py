@@ -114,6 +114,11 @@ class Metrics:
         "heimdall_unconfirmed_messages", "Replies and events of acknowledged jobs whose confirm is overdue."
     )
     given_up = counter("heimdall_messages_given_up", "Replies and events that were given up without a confirm.")
+    refused_messages = counter(
+        "heimdall_refused_messages",
+        "Dead letters that were not kept, and replies and events that exceeded the broker's size limit.",
+        "message",
+    )
     released = counter("heimdall_released", "Unfinished jobs that were requeued.")
     shed = counter(
         "heimdall_shed_jobs",
@@ -322,6 +327,8 @@ class Metrics:
         for code in ErrorCode:  # So that the rate of an error is defined from its first occurrence.
             self.errors.labels(str(code))
             self.dead_letters.labels(str(code))
+        for message in ("dead_letter", "reply", "event"):
+            self.refused_messages.labels(message)
         for flag in get_args(Flag):
             self.flags.labels(flag)
         for level, result in product(("front", "row"), ("hit", "miss")):

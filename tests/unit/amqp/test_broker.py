@@ -20,12 +20,13 @@ class Session:
     delivered = settled = held = 0
     refused = undeliverable = False
     reason = ""
+    consumer_limit = None
     housekeeper = SimpleNamespace(run=AsyncMock())
 
     def __init__(self):
         self.lost, self.replied = asyncio.Event(), asyncio.Event()
 
-    async def consume(self, flow, _take, *, one_by_one):
+    async def consume(self, flow, _take, *, one_by_one, **_):
         """Wait for a reply like aiormq does."""
         assert not one_by_one
         await asyncio.wait_for(self.replied.wait(), 15)

@@ -86,7 +86,7 @@ async def test_only_replies_to_an_unreachable_node_are_dropped():
     cluster = Cluster()
     batch = [reply_to(1), reply_to(2), Publication("heimdall.events", "localization.complete", b"", "")]
     for _ in range(2):
-        assert await cluster.session.publish(batch) == [True, False, True]
+        assert await cluster.session.confirmed(batch) == [Confirm.ACCEPTED, Confirm.DROPPED, Confirm.ACCEPTED]
     assert sorted(cluster.probes) == ["reply@1", "reply@2", "reply@2"]
 
 

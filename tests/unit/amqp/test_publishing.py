@@ -10,7 +10,7 @@ import pytest
 from worker.amqp.publishing import Confirm, Publication, Publisher
 from worker.amqp.stream import StreamConnection
 
-ACCEPTED, DROPPED, REFUSED = Confirm
+ACCEPTED, DROPPED, REFUSED, _ = Confirm
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from worker.amqp import session, spare_channels
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
 from worker.amqp.prefetch import tiers
-from worker.amqp.publishing import Publication
+from worker.amqp.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession, open_session
 from worker.amqp.topology import Route, Topology
 from worker.errors import Unavailable
@@ -64,7 +64,7 @@ async def test_heartbeat_and_confirm_timeouts_have_descriptive_messages():
     unconfirmed = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), None, 0.01)
     unconfirmed._publisher = SimpleNamespace(publish=lambda *_: asyncio.Event().wait())
     with pytest.raises(Unavailable, match=r"^no confirm within 0.01 s$"):
-        await unconfirmed.publish([])
+        await unconfirmed.confirmed([])
     assert unconfirmed.reason == "no confirm within 0.01 s"
 
 
@@ -191,7 +191,9 @@ async def consuming(url: str, prefetch_count: int, queue: str = "", **options):
 
 async def offer(it: AmqpSession, jobs: int) -> None:
     """Put jobs into the session's queue."""
-    assert all(await it.publish([Publication("", it._topology.queue, b"", "application/json")] * jobs))
+    assert set(await it.confirmed([Publication("", it._topology.queue, b"", "application/json")] * jobs)) == {
+        Confirm.ACCEPTED
+    }
 
 
 async def test_broker_prefers_the_worker_that_holds_fewer_jobs(broker):
@@ -209,7 +211,9 @@ async def test_jobs_of_a_lost_session_come_back_in_their_order(broker):
     """The job that crashed a process is then the first of the next one, which knows what happened to it."""
     queue, bodies = f"test-{uuid4()}", [b"%d" % number for number in range(10)]
     async with opened(broker.url, queue=queue) as publishing:
-        assert all(await publishing.publish([Publication("", queue, body, "application/json") for body in bodies]))
+        assert set(
+            await publishing.confirmed([Publication("", queue, body, "application/json") for body in bodies])
+        ) == {Confirm.ACCEPTED}
         for _ in range(3):
             async with consuming(broker.url, 12, queue) as (_, _, got):  # The jobs then span three consumers.
                 await until(lambda: len(got) == len(bodies))
@@ -277,9 +281,10 @@ async def test_a_blocked_broker_does_not_keep_a_session_from_closing(broker, mon
     proxy = Proxy(broker.url)
     async with asyncio.timeout(60), proxy.running() as url:
         async with opened(url) as it:
+            await it.size_limit_exceeded_by(4 << 20)  # So that the messages themselves are written, and no probe.
             proxy.thawed.clear()
             publications = [Publication("", it._topology.queue, bytes(4 * 2**20), "application/json") for _ in range(8)]
-            publishing = asyncio.ensure_future(it.publish(publications))
+            publishing = asyncio.ensure_future(it.confirmed(publications))
             await until(it.publisher.writer.transport.get_write_buffer_size)
         with pytest.raises(Unavailable):
             await publishing
@@ -312,10 +317,10 @@ async def test_new_session_retries_a_nacked_publish_on_another_channel(broker, r
     """
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         letter = Publication("", queue.name, b"x", "application/json", persistent=True, headers={"code": "expired"})
-        publishing = asyncio.ensure_future(it.publish([letter]))
+        publishing = asyncio.ensure_future(it.confirmed([letter]))
         await until(lambda: retried.called)
         await queue.purge()
-        assert await publishing == [True]
+        assert await publishing == [Confirm.ACCEPTED]
         again = await queue.get(no_ack=True)
         assert (again.body, again.headers, again.delivery_mode) == (b"x", {"code": "expired"}, 2)
         assert not it.lost.is_set()
@@ -329,10 +334,10 @@ async def test_headers_too_large_for_a_frame_do_not_end_a_new_session(broker, re
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         headers = {"code": "expired", "diagnosis": "d" * 131_072}
         letter = Publication("", queue.name, b"x", "application/json", headers=headers, sheds=("diagnosis",))
-        publishing = asyncio.ensure_future(it.publish([letter]))
+        publishing = asyncio.ensure_future(it.confirmed([letter]))
         await until(lambda: retried.called)
         await queue.purge()
-        assert await publishing == [True]
+        assert await publishing == [Confirm.ACCEPTED]
         assert (await queue.get(no_ack=True)).headers == {"code": "expired"}
         assert not it.lost.is_set()
 
@@ -345,9 +350,12 @@ async def test_nacked_publish_is_retried_only_while_the_session_is_new(broker, m
     monkeypatch.setattr(spare_channels, "PATIENCE_S", 0.5)
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         reply = Publication("", queue.name, b"reply", "application/json")
-        assert await it.publish([reply]) == [False]
+        assert await it.confirmed([reply]) == [Confirm.REFUSED]
         monkeypatch.setattr(spare_channels, "_accepts", None)
-        assert await it.publish([reply, Publication("", it._topology.queue, b"", "application/json")]) == [False, True]
+        assert await it.confirmed([reply, Publication("", it._topology.queue, b"", "application/json")]) == [
+            Confirm.REFUSED,
+            Confirm.ACCEPTED,
+        ]
         assert not it.lost.is_set()
 
 

@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock, MagicMock
 from heimdall.support.job_errors import NoCommonSignal, ReceiverMismatch
 from tests.support.runs import delivered
 from tests.unit.jobs.messages import sigmf_message
+from worker.amqp.publishing import Confirm
 from worker.batch.admission import refuse
 from worker.batch.answers import error_answer
 from worker.batch.settle import AnswerPolicy, Settler
@@ -14,7 +15,8 @@ from worker.telemetry.performance import Performance
 
 async def test_a_quiet_channel_does_not_keep_its_slot():
     """It has the code of a rejection, but is a monitor's ordinary answer, and was computed in full."""
-    session = MagicMock(deliver=AsyncMock(), publish=AsyncMock(return_value=[True]))
+    session = AsyncMock(ack=MagicMock())
+    session.confirmed.return_value, session.size_limit_exceeded_by.return_value = [Confirm.ACCEPTED], None
     store = AsyncMock(save=AsyncMock(side_effect=lambda entries, _: [body for _, body in entries]))
     settler = Settler(store, Metrics(), Performance(), AnswerPolicy("w", events_enabled=False, stale_after_s=10.0))
     errors = {"quiet": NoCommonSignal("nothing"), "rejected": ReceiverMismatch("unknown")}

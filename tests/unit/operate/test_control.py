@@ -25,6 +25,11 @@ class Session:
     published: list = field(default_factory=list)
     error: Exception | None = None
     taken: bool = True
+    limit_bytes: int = 1 << 20
+
+    async def size_limit_exceeded_by(self, size_bytes):
+        """Return the limit if it is exceeded."""
+        return self.limit_bytes if size_bytes > self.limit_bytes else None
 
     async def deliver(self, publications, confirms):
         """Record the messages, or fail."""
@@ -192,6 +197,14 @@ async def test_an_invalid_command_is_shown_the_right_form(desk):
     reply = await desk.send({"command": "reload", "version": "2"})
     assert 'Field required, as in "command_id": "' in reply.detail
     assert "(the fields here are command_id, command, expect)" in reply.detail
+
+
+async def test_reply_that_is_too_large_for_the_broker_says_so(desk):
+    """The operator still learns that the command was carried out."""
+    desk.session.limit_bytes = 10
+    reply = await desk.send(RELOAD)
+    assert reply.ok
+    assert "max_message_size of 10" in reply.warnings[0]
 
 
 async def test_old_command_ids_are_forgotten(desk):

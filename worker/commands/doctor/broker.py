@@ -41,6 +41,7 @@ from worker.amqp.topology import (
 )
 from worker.commands.doctor.answers import examine_answers
 from worker.commands.doctor.host import older
+from worker.commands.doctor.limits import examine_limits
 from worker.commands.doctor.members import examine_members
 from worker.config import Settings
 from worker.errors import Unavailable
@@ -101,6 +102,8 @@ async def examine_broker(settings: Settings, management_url: str | None = None) 
     async for finding in examine_nodes(url, STEP_TIMEOUT_S):
         yield finding
     async for finding in examine_members(url, settings.queue, management_url):
+        yield finding
+    async for finding in examine_limits(url, settings):
         yield finding
 
 

@@ -12,6 +12,7 @@ from heimdall.wire.job import UNROUTED
 from heimdall.wire.urls import parse_url, split_urls
 from worker.amqp import management
 from worker.amqp.topology import DEAD
+from worker.commands.doctor.limits import judge_overflow
 
 _BROKER: Final = Part("RabbitMQ")
 _ALL: Final = "members of the queues"
@@ -27,7 +28,7 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
     """Check the replication of each queue that jobs pass through.
 
     Yields:
-        One finding per queue, and a note if the nodes are slow to notice a silent peer.
+        One finding per queue, and notes on a policy that refuses dead letters and on nodes slow to notice a peer.
         Without `management_url` nothing is checked, and a cluster gets a note saying so.
     """
     urls = split_urls(amqp_url)
@@ -49,6 +50,8 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
                     yield _BROKER.skipped(f"members of {name}", "the queue does not exist")
                 else:
                     yield judge_members(queue, max(len(nodes), len(urls)))
+                    if name == DEAD and (overflow := judge_overflow(queue)):
+                        yield overflow
             if slow := judge_tick_time(nodes):
                 yield slow
     except (aiohttp.ClientError, TimeoutError) as error:

@@ -1,0 +1,84 @@
+"""Check the limits and policies that a broker's provider may have chosen."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from heimdall.amqp.connect import is_lost
+from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.errors import reason_of
+from worker.amqp.connect import STEP_TIMEOUT_S, connect_to_any
+from worker.amqp.prefetch import RAISE_CONSUMER_LIMIT, consumer_limit_in, tiers, too_few_consumers
+from worker.amqp.size_limit import SizeLimit
+from worker.amqp.stream import StreamConnection
+from worker.amqp.topology import DEAD
+from worker.config import Settings
+from worker.errors import Unavailable
+
+_BROKER: Final = Part("RabbitMQ")
+_SIZE: Final = "message size"
+_CONSUMERS: Final = "consumers per channel"
+
+
+async def examine_limits(url: str, settings: Settings) -> Findings:
+    """Try the limits on the size of a message and on the number of consumers.
+
+    Yields:
+        One finding for each.
+    """
+    yield await _on_own_connection(_SIZE, url, partial(_message_size, settings.max_outcome_bytes))
+    yield await _on_own_connection(_CONSUMERS, url, partial(_consumers, len(tiers(settings.prefetch_count))))
+
+
+def judge_overflow(dead_queue: Mapping[str, Any]) -> Finding | None:
+    """Return a note if the management API's record of the dead-letter queue shows a policy that makes it refuse."""
+    overflow = (dead_queue.get("effective_policy_definition") or {}).get("overflow", "")
+    if not overflow.startswith("reject-publish"):
+        return None
+    return _BROKER.note(
+        f"policy of {DEAD}",
+        f"it sets overflow to {overflow}, so when the queue is full, new dead letters are not kept",
+        f"empty {DEAD} in time, or give it a policy of higher priority with the overflow drop-head",
+    )
+
+
+async def _on_own_connection(what: str, url: str, check: Callable[[StreamConnection], Awaitable[Finding]]) -> Finding:
+    """Run a check for which the broker may close the connection."""
+    try:
+        connection = await connect_to_any(url, f"heimdall doctor ({what})")
+    except Unavailable as error:
+        return _BROKER.skipped(what, str(error))
+    try:
+        async with asyncio.timeout(STEP_TIMEOUT_S):
+            return await check(connection)
+    except Exception as error:
+        if (limit := consumer_limit_in(error)) is not None:
+            return _BROKER.note(what, too_few_consumers(limit), RAISE_CONSUMER_LIMIT)
+        if not is_lost(error):
+            raise
+        return _BROKER.skipped(what, reason_of(error))
+    finally:
+        await connection.close()
+
+
+async def _message_size(largest_reply_bytes: int, connection: StreamConnection) -> Finding:
+    limit = await SizeLimit(connection).exceeded_by(largest_reply_bytes)
+    if limit is None:
+        return _BROKER.well(_SIZE, f"replies of {largest_reply_bytes} bytes fit")
+    return _BROKER.note(
+        _SIZE,
+        f"max_message_size is {limit} bytes, so larger jobs are refused, and larger replies become too_large",
+        "raise RabbitMQ's max_message_size, or send large jobs as claim checks and with fewer windows",
+    )
+
+
+async def _consumers(count: int, connection: StreamConnection) -> Finding:
+    async def ignore(_: object) -> None:
+        """Nothing is published to this queue."""
+
+    channel = await connection.channel(publisher_confirms=False)
+    queue = await channel.declare_queue(exclusive=True)
+    for _ in range(count):
+        await queue.consume(ignore, no_ack=True)
+    return _BROKER.well(_CONSUMERS, f"{count} are allowed")

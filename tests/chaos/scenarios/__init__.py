@@ -14,6 +14,7 @@ from tests.chaos.scenarios import (
     crashes,
     failover,
     gateway_overload,
+    hosted,
     hostile,
     limits,
     lost_brokers,
@@ -252,6 +253,11 @@ SCENARIOS: Final[dict[int, Scenario]] = {
         "HTTP callers offer up to 300 % of the capacity of a worker with a batching window of 20 ms",
         "80 % of the capacity is answered in time, also if callers hang up; the rest is refused",
         partial(gateway_overload.overload, HEIMDALL_MAX_WAIT_MS="20"),
+    ),
+    65: Scenario(
+        "A broker with a provider's limits gets ordinary, bad and large jobs",
+        "No session is lost, and the ordinary jobs' P95 is under 500 ms",
+        hosted.providers_defaults,
     ),
 }
 

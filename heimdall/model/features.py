@@ -7,7 +7,7 @@ Tensors have a canonical axis order (batch, receiver, then the feature's axes), 
 import math
 from collections.abc import Mapping, Sequence
 from functools import lru_cache, partial
-from typing import Any, Final
+from typing import Any, Final, assert_never
 
 import numpy as np
 from blake3 import blake3
@@ -172,6 +172,8 @@ class FeaturePlan:
                 target[:, rows] = [_identities(bound, item, rows, group.channels) for item in group.items]
             case ReceiverFeaturesInput() | ReceiverPositionsInput():
                 target[:, rows] = self._columns.compute(name, group, timed.columns if timed else {})
+            case unknown:
+                assert_never(unknown)
 
     def _layout_of(self, n_samples: int) -> list[tuple[str, tuple[int, ...], float | bool, str]]:
         """Return the name, per-item shape, fill value and dtype of each input tensor."""
@@ -189,8 +191,10 @@ class FeaturePlan:
                 return (_IQ_COMPONENTS, bound.length)
             case ReceiverFeaturesInput() | ReceiverPositionsInput() as bound:
                 return (len(bound.columns),)
-            case _:
+            case ReceiverIdsInput() | ReceiverMaskInput():
                 return ()
+            case unknown:
+                assert_never(unknown)
 
     def _fill_value(self, name: str) -> float | bool:
         bound = self._contract.inputs[name]

@@ -3,10 +3,18 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import prod
-from typing import Final
+from typing import Final, assert_never
 
 from heimdall.model.contract.document import ModelContract
-from heimdall.model.contract.inputs import Input, IqInput, LogMelInput, ReceiverFeaturesInput, ReceiverPositionsInput
+from heimdall.model.contract.inputs import (
+    Input,
+    IqInput,
+    LogMelInput,
+    ReceiverFeaturesInput,
+    ReceiverIdsInput,
+    ReceiverMaskInput,
+    ReceiverPositionsInput,
+)
 from heimdall.model.outputs import expected_components
 
 Size = int | str | None
@@ -80,8 +88,10 @@ def axis_sizes(bound: Input, capacity: int) -> dict[str, int]:
             return sizes | {"sample": bound.length}
         case ReceiverFeaturesInput() | ReceiverPositionsInput():
             return sizes | {"column": len(bound.columns)}
-        case _:
+        case ReceiverIdsInput() | ReceiverMaskInput():
             return sizes
+        case unknown:
+            assert_never(unknown)
 
 
 def _of_input(bound: Input, tensor: Tensor, contract: ModelContract) -> Iterator[Difference]:

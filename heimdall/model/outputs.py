@@ -7,7 +7,7 @@ import math
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, assert_never
 
 import numpy as np
 from numpy.typing import NDArray
@@ -178,6 +178,8 @@ def _raw_covariance(uncertainty: Uncertainty, raw: Sequence[float]) -> tuple[flo
             first, last = (math.inf if value > _MAX_EXPONENT else math.exp(value) for value in (first, last))
         case "variance":
             pass
+        case unknown:
+            assert_never(unknown)
     return (first / 2, 0.0, last / 2) if uncertainty.of == "total" else (first, 0.0, last)
 
 

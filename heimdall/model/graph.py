@@ -123,8 +123,8 @@ def _of_input(bound: Input, tensor: Tensor, contract: ModelContract) -> Iterator
 def _read(contract: ModelContract) -> Iterator[tuple[str, tuple[str, tuple[int, ...]]]]:
     """Yield the name, description and allowed per-item sizes of each output that the contract reads."""
     yield contract.position.output, ("position", (_PAIR,))
-    kind = contract.uncertainty.kind
-    yield contract.uncertainty.output, (f"uncertainty ({kind})", expected_components(contract))
+    if (uncertainty := contract.uncertainty).output is not None:
+        yield uncertainty.output, (f"uncertainty ({uncertainty.kind})", expected_components(contract))
     if contract.confidence:
         yield contract.confidence.output, ("confidence", (1,))
     sizes = {"height": (_PAIR,), "second_position": tuple(_PAIR + size for size in expected_components(contract))}

@@ -91,7 +91,8 @@ class Model:
         try:
             last = {name: values[count - 1] for name, values in outputs.items()}
             last[contract.position.output].reshape(2)
-            check_components(contract, last[contract.uncertainty.output].size)
+            if contract.uncertainty.output is not None:
+                check_components(contract, last[contract.uncertainty.output].size)
         except (ValueError, IndexError) as error:
             raise RuntimeError(f"the model failed: {_unreadable(outputs, count, error)}") from error
 

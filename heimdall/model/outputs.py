@@ -80,8 +80,10 @@ def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tu
     """
     n_items, position, uncertainty = len(origins), contract.position, contract.uncertainty
     places = np.asarray(outputs[position.output], np.float64).reshape(n_items, 2).tolist()
-    spreads = np.asarray(outputs[uncertainty.output], np.float64).reshape(n_items, -1).tolist()
-    check_components(contract, len(spreads[0]))
+    spreads: Sequence[Sequence[float]] = [()] * n_items
+    if uncertainty.output is not None:
+        spreads = np.asarray(outputs[uncertainty.output], np.float64).reshape(n_items, -1).tolist()
+        check_components(contract, len(spreads[0]))
     confidences: Sequence[float | None] = [None] * n_items
     if contract.confidence is not None:
         confidences = np.asarray(outputs[contract.confidence.output], np.float64).reshape(n_items).tolist()
@@ -136,6 +138,9 @@ def position_output(
 
 
 def _covariance(position: Position, uncertainty: Uncertainty, raw: Sequence[float], latitude_deg: float) -> Covariance:
+    if uncertainty.sigma_m is not None:
+        sigma_m = uncertainty.sigma_m * uncertainty.scale
+        return (sigma_m * sigma_m, 0.0), (0.0, sigma_m * sigma_m)
     ee, en, nn = _raw_covariance(uncertainty, raw)
     if (uncertainty.axes or position.axes)[0] not in EASTWARDS:
         ee, nn = nn, ee
@@ -162,6 +167,7 @@ def _raw_covariance(uncertainty: Uncertainty, raw: Sequence[float]) -> tuple[flo
 
     Squares are written as products, because `**` raises an exception on overflow.
     """
+    assert uncertainty.kind != "constant", "it has no output"
     first, last = raw[0], raw[-1]
     match uncertainty.kind:
         case "cholesky":
@@ -191,6 +197,8 @@ def _rotated(along: float, across: float, angle_rad: float) -> tuple[float, floa
 
 def expected_components(contract: ModelContract) -> tuple[int, ...]:
     """Return the allowed numbers of values per item in the model's uncertainty output."""
+    if contract.uncertainty.output is None:
+        return (0,)
     return (3,) if contract.uncertainty.kind in CORRELATED_KINDS else (1, 2)
 
 

@@ -7,7 +7,7 @@ import codecs
 from typing import Any, Final, Literal, Self
 
 import orjson
-from pydantic import Field, model_validator
+from pydantic import Field, ValidationInfo, field_validator, model_validator
 
 from heimdall.dsp.signal_statistics import SEGMENT
 from heimdall.model.contract.checks import Check
@@ -50,6 +50,8 @@ PositionAxis = Literal["latitude", "longitude", "north", "east"]
 EASTWARDS: Final = ("longitude", "east")
 CORRELATED_KINDS: Final = ("cholesky", "sigma_rho", "sigma_angle")
 """The kinds of uncertainty output whose three numbers describe a full 2-D covariance."""
+OUTPUT_FIELDS: Final = ("output", "unit", "axes", "angle_unit", "of")
+"""The fields of `Uncertainty` that describe a graph output, and so do not apply to a constant."""
 
 
 class Origin(Document):
@@ -100,10 +102,17 @@ class Position(Document):
 
 
 class Uncertainty(Document):
-    """How to read the uncertainty output."""
+    """How to read the uncertainty output, or a constant uncertainty for a graph that has no such output."""
 
-    output: str
-    kind: Literal["sigma", "variance", "log_variance", "cholesky", "sigma_rho", "sigma_angle"]
+    kind: Literal["sigma", "variance", "log_variance", "cholesky", "sigma_rho", "sigma_angle", "constant"]
+    output: str | None = Field(
+        None, validate_default=True, description="The graph output to read. Every kind but `constant` needs one."
+    )
+    sigma_m: Positive | None = Field(
+        None,
+        validate_default=True,
+        description="For the kind `constant`: the standard deviation of every fix along each axis, in metres.",
+    )
     unit: Literal["m", "deg"] | None = Field(
         None, description="Unit of the uncertainty. If null, it has the same unit and scaling as the raw position."
     )
@@ -117,6 +126,21 @@ class Uncertainty(Document):
     scale: float = Field(
         1.0, gt=0, description="Factor by which the standard deviations are multiplied, to recalibrate them."
     )
+
+    @field_validator("output", "sigma_m")
+    @classmethod
+    def _given_if_needed(cls, value: str | float | None, info: ValidationInfo) -> str | float | None:
+        kind = info.data.get("kind")  # Absent if it is not valid itself.
+        if kind and value is None and (kind == "constant") == (info.field_name == "sigma_m"):
+            raise ValueError(f"the kind {kind} needs this field")
+        return value
+
+    @model_validator(mode="after")
+    def _fields_fit_kind(self) -> Self:
+        unused = OUTPUT_FIELDS if self.kind == "constant" else ("sigma_m",)
+        if given := [name for name in unused if getattr(self, name) != type(self).model_fields[name].default]:
+            raise ValueError(f"the kind {self.kind} does not use {' or '.join(given)}: remove it, or change the kind")
+        return self
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:
@@ -343,7 +367,8 @@ class ModelContract(Document):
         names = [self.position.output, self.uncertainty.output]
         names += [self.confidence.output] if self.confidence else []
         names += self.details.outputs.values()
-        return tuple(dict.fromkeys([*names, *(check.output for check in self.checks if check.output)]))
+        names += [check.output for check in self.checks if check.output]
+        return tuple(dict.fromkeys(name for name in names if name is not None))
 
     @property
     def needs_center_frequency(self) -> bool:

@@ -107,8 +107,11 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
 
 def _has_negative_sigma(outputs: Mapping[str, list[Any]], contract: ModelContract) -> bool:
     """Return whether the uncertainty output is negative where the contract expects a sigma or a variance."""
-    spreads = np.ravel(outputs[contract.uncertainty.output])[:2]  # A third value is a correlation or an angle.
-    return contract.uncertainty.kind not in {"log_variance", "cholesky"} and bool((spreads < 0).any())
+    uncertainty = contract.uncertainty
+    if uncertainty.output is None or uncertainty.kind in {"log_variance", "cholesky"}:
+        return False
+    spreads = np.asarray(outputs[uncertainty.output], np.float64).ravel()
+    return bool((spreads[:2] < 0).any())  # A third value is a correlation or an angle.
 
 
 def _expected(file: Path | None, count: int, contract: ModelContract) -> list[dict[str, Any] | None]:

@@ -290,3 +290,15 @@ def test_a_small_median_shift_does_not_excuse_a_worse_tail_error_or_coverage(shi
         quantised=before | after,
     )
     assert [word in objection for objection in found.objections()] == [True] * (word is not None)
+
+
+@pytest.mark.slow
+def test_network_with_a_constant_uncertainty_is_quantised(folder):
+    """The shift is measured in that sigma, and the result keeps it."""
+    write_network("net.onnx", document=DOCUMENT | {"uncertainty": {"kind": "constant", "sigma_m": 400}})
+    graph = onnx.load("net.onnx")
+    del graph.graph.output[1]
+    onnx.save(graph, "net.onnx")
+    shift = json.loads(heimdall("model quantize net.onnx drives -o fast.onnx --json").stdout)["shift"]
+    assert (shift["median_sigmas"], shift["sigma_ratio"]) == pytest.approx((shift["median_m"] / 400, 1))
+    assert "1 sigma is 400 m to 400 m" in heimdall("model check fast.onnx --max-batch 4").stdout

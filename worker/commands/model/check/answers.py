@@ -203,7 +203,7 @@ def _check_uncertainty(contract: ModelContract, runs: list[Estimates], report: R
     cause = _likely_cause(contract, too_large=high > _WIDEST_M)
     if high > _EARTH_M:
         report.fail(UNCERTAINTY, f"{found}: the 95 % ellipse is larger than the Earth", cause, **figures)
-    elif low < _NARROWEST_M or high > _WIDEST_M:
+    elif (low < _NARROWEST_M and contract.uncertainty.sigma_m is None) or high > _WIDEST_M:
         report.warn(UNCERTAINTY, f"{found}, which is implausible: check the unit", cause, **figures)
     else:
         report.ok(UNCERTAINTY, found, **figures)
@@ -212,6 +212,8 @@ def _check_uncertainty(contract: ModelContract, runs: list[Estimates], report: R
 def _likely_cause(contract: ModelContract, *, too_large: bool) -> str:
     """Return a hint about which contract field may be making the sigmas too large or too small."""
     position, uncertainty = contract.position, contract.uncertainty
+    if uncertainty.sigma_m is not None:
+        return "correct uncertainty/sigma_m, which is in metres; `heimdall evaluate` measures it"
     scaled = uncertainty.unit is None and position.scale != (1, 1)
     in_metres = not scaled and (uncertainty.unit or position.unit) == "m"
     if too_large and uncertainty.kind == "log_variance":

@@ -26,8 +26,13 @@ from heimdall.wire.validation import explain
 FORMAT_VERSION: Final = 1
 """Version of the report's file format. A report without a `format_version` field has version 1."""
 COVERAGES: Final = {f"coverage{round(100 * level)}": level for level in CONFIDENCES}
-METRICS: Final = ("n", "failed", "median_m", "mean_m", "p90_m", *COVERAGES, "nll", "pit_ks")
+METRICS: Final = ("n", "failed", "median_m", "mean_m", "p90_m", *COVERAGES, "nll", "pit_ks", "constant_sigma_m")
 """Names of the metrics, as used in the report, the summary line and `--fail-if`."""
+_CALIBRATED_AT: Final = 0.95
+"""Confidence of the ellipse that `constant_sigma_m` calibrates. Beacons judge a version by this ellipse.
+
+A sigma from the errors' root mean square would calibrate it only if they were Gaussian.
+"""
 
 
 @dataclass(frozen=True)
@@ -88,9 +93,17 @@ def _estimates(scores: Scores, fixes: Sequence[LocatedScene]) -> tuple[dict[str,
             ("nll", scores.nll, None),
         )
     }
+    estimates["constant_sigma_m"] = _bootstrapped(_covering_sigmas_m(scores, fixes), samples, _CALIBRATED_AT)
     estimates |= {name: _coverage(scores.covered(level), samples, count) for name, level in COVERAGES.items()}
     estimates["pit_ks"] = Estimate(pit_distance(scores.pit))  # A bootstrap sample is always farther from uniform.
     return {name: estimates[name] for name in METRICS[2:]}, _method(count, named=named)
+
+
+def _covering_sigmas_m(scores: Scores, fixes: Sequence[LocatedScene]) -> NDArray[np.float64]:
+    """Return, for each fix, the smallest sigma whose circle at `_CALIBRATED_AT` would contain the ground truth."""
+    variances_m2 = scores.error_m**2 / (-2 * math.log1p(-_CALIBRATED_AT))
+    of_truth_m2 = np.square([scene.truth_sigma_m for scene in fixes])  # Scoring adds it again.
+    return np.asarray(np.sqrt(np.maximum(variances_m2 - of_truth_m2, 0.0)))
 
 
 def _method(blocks: int, *, named: bool) -> str:

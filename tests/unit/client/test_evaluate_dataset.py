@@ -247,3 +247,15 @@ def test_labelled_recording_points_to_its_metadata_file(tmp_path: Path) -> None:
     path = write(tmp_path / "a.sigmf-meta", [truth()])
     assert isinstance(find_labelled(tmp_path)[0], Labelled)
     assert find_labelled(tmp_path)[0].path == path
+
+
+@pytest.mark.parametrize("truth_sigma_m", [0.0, 60.0])
+def test_constant_sigma_gives_the_95_percent_ellipse_its_coverage(truth_sigma_m: float) -> None:
+    """It does so for heavy-tailed errors and an uncertain ground truth, whatever sigma the model has stated."""
+    errors_deg = 1e-3 * np.random.default_rng(0).standard_t(3, 200)
+
+    def figures(sigma_m: float) -> dict[str, float]:
+        scenes = [scene(error_deg, sigma_m=sigma_m) for error_deg in errors_deg]
+        return evaluate([each.model_copy(update={"truth_sigma_m": truth_sigma_m}) for each in scenes]).figures
+
+    assert figures(figures(1.0)["constant_sigma_m"])["coverage95"] == 0.95

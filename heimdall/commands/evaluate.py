@@ -4,6 +4,7 @@ import asyncio
 import math
 from collections.abc import Sequence
 from pathlib import Path
+from statistics import median
 from typing import Annotated, Final
 
 import orjson
@@ -28,10 +29,11 @@ from heimdall.support.message import for_command
 
 REPORT: Final = "report.json"
 _SHOWN: Final = 5
+_DIGEST_SHOWN: Final = len("sha256:") + 12
 _TIMEOUT_S: Final = 30.0
 _BEACONS_SENT: Final = (
     "The jobs were sent as beacons. Workers score them only if your RabbitMQ user is in their HEIMDALL_TRUTH_USERS; "
-    "`heimdall model list` shows the scores."
+    "`heimdall model list` shows each version's scores, and `heimdall model judge` compares them on the same jobs."
 )
 
 Datasets = Annotated[
@@ -88,6 +90,7 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
         evaluation = evaluate([*earlier, *_ask(backend, labelled, options, concurrency, messages, beacons=beacons)])
         if beacons:
             messages.print(_BEACONS_SENT)
+        _print_versions(evaluation, messages)
         if out is not None:
             _write(evaluation, [str(path) for path in datasets], out, messages)
     raise typer.Exit(_print(evaluation, [str(path) for path in datasets], gates, messages, json=json))
@@ -147,6 +150,19 @@ def _ask(  # noqa: PLR0913 - the command's options
         scenes = asyncio.run(run()) if labelled else []
     _print_some([note for some in notes for note in some], "", messages, "dim")
     return scenes
+
+
+def _print_versions(evaluation: Evaluation, messages: Console) -> None:
+    """Say so if the figures mix the fixes of several model versions, as they do while a canary serves."""
+    errors_m: dict[str, list[float]] = {}
+    for scene, error_m in zip(evaluation.located, evaluation.scores.error_m, strict=True):
+        model = scene.model
+        name = f"{model.name} version {model.version} ({model.digest[:_DIGEST_SHOWN]}…)"
+        errors_m.setdefault(name, []).append(error_m)
+    if len(errors_m) > 1:
+        messages.print(f"warning: the figures mix the fixes of {len(errors_m)} model versions:", style="yellow")
+        lines = [f"{name}: n={len(own)} median_m={median(own):.1f}" for name, own in errors_m.items()]
+        _print_some(lines, "  ", messages, "yellow")
 
 
 def _write(evaluation: Evaluation, datasets: list[str], out: Path, messages: Console) -> None:

@@ -259,3 +259,15 @@ def test_constant_sigma_gives_the_95_percent_ellipse_its_coverage(truth_sigma_m:
         return evaluate([each.model_copy(update={"truth_sigma_m": truth_sigma_m}) for each in scenes]).figures
 
     assert figures(figures(1.0)["constant_sigma_m"])["coverage95"] == 0.95
+
+
+@pytest.mark.parametrize(("other", "is_mixed"), [({"version": "4"}, True), ({"alias": "canary"}, False)])
+def test_figures_of_several_versions_are_said_to_be_mixed(tmp_path: Path, other: dict, *, is_mixed: bool) -> None:
+    """Each version's own error is named. One version in two roles is no mix."""
+    far = scene(0.001)
+    scenes = [scene(), scene(), far.model_copy(update={"model": far.model.model_copy(update=other)})]
+    write_report(evaluate(scenes), [], tmp_path / "report.json")
+    said = CliRunner().invoke(app, ["evaluate", str(tmp_path / "report.json")]).stderr
+    expected = [("3", "n=2 median_m=0.0"), ("4", "n=1 median_m=111.1")] if is_mixed else []
+    assert re.findall(r"demo version (\d) .*: (n=.*)", said) == expected
+    assert ("mix the fixes of 2 model versions" in said) is is_mixed

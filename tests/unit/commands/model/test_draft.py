@@ -146,13 +146,13 @@ def test_receiver_axis_is_identified_by_the_mask_size(tmp_path):
 
 
 def test_scikit_learn_output_named_variable_is_the_position(tmp_path):
-    """The output name "variable" is not mistaken for a variance, and the draft asks for the uncertainty."""
+    """The output name "variable" is not mistaken for a variance, and the draft asks for a constant sigma."""
     features = helper.make_tensor_value_info("X", TensorProto.FLOAT, [None, 4, 2])
     position = helper.make_tensor_value_info("variable", TensorProto.FLOAT, [None, 2])
     mean = helper.make_node("ReduceMean", ["X"], ["variable"], axes=[1], keepdims=0)
     found = drafted(tmp_path, helper.make_model(helper.make_graph([mean], "g", [features], [position])))
     assert found.document["position"]["output"] == "variable"
-    assert "which output is the uncertainty?" in found.missing["uncertainty/output"]
+    assert "constant uncertainty" in found.missing["uncertainty/sigma_m"]
 
 
 def test_the_demo_model_is_drafted_from_its_graph():
@@ -191,6 +191,14 @@ def test_check_command_reports_exactly_the_open_questions_of_a_draft_contract(tm
         ("x", "float32", ("b", "r", 2, 1024), "iq", ["batch", "receiver", "iq", "sample"]),
         ("x", "float32", ("b", "r", 1024, 2), "iq", ["batch", "receiver", "sample", "iq"]),
         ("iq", "float32", ("b", 2, 1024), "iq", ["batch", "iq", "sample"]),
+        ("x", "float32", ("b", 2, 1024), "iq", ["batch", "iq", "sample"]),
+        ("x", "float32", ("b", 2, 5, 1024), "iq", ["batch", "iq", "receiver", "sample"]),
+        ("x", "float32", ("b", 2, 2, 1024), "iq", ["batch", "receiver", "iq", "sample"]),
+        ("x", "float32", ("b", 1024, 5, 2), "iq", ["batch", "sample", "receiver", "iq"]),
+        ("x", "float32", ("b", 6, 2000), None, None),
+        ("x", "float32", ("b", 2000, 6), None, None),
+        ("iq", "float32", ("b", 6, 2000), None, None),
+        ("x", "float32", ("b", 64, 30), "receiver_features", ["batch", "receiver", "column"]),
         ("features", "float32", ("b", "r", 6), "receiver_features", ["batch", "receiver", "column"]),
         ("positions", "float32", ("b", "r", 3), "receiver_positions", ["batch", "receiver", "column"]),
         ("padding", "bool", ("b", "r"), "receiver_mask", ["batch", "receiver"]),
@@ -205,7 +213,28 @@ def test_features_are_guessed_by_name_rank_and_type(name, dtype, shape, feature,
     found = draft(file)
     assert found.document["inputs"][name]["feature"] == feature
     assert found.document["inputs"][name].get("axes") == axes
-    assert (f"inputs/{name}/feature" in found.missing) == (feature is None)
+    assert ("choose the feature `iq`" in found.missing.get(f"inputs/{name}/feature", "")) == (feature is None)
+
+
+@pytest.mark.parametrize(("name", "size"), [("xyz", 3), ("scores", 900), ("linear", 4)])
+def test_only_output_is_never_taken_for_the_uncertainty_or_the_confidence(name, size):
+    """Even if it cannot be the position yet, the draft asks for that, and for a constant sigma."""
+    found = draft(OnnxFile([Tensor("x", "float32", ("b", 3, 2, 512))], [Tensor(name, "float32", ("b", size))]))
+    assert found.document["uncertainty"] == {"kind": "constant", "sigma_m": None}
+    assert found.document["confidence"] is None
+    assert {"position/output", "uncertainty/sigma_m"} <= set(found.missing)
+
+
+def test_check_repeats_the_question_for_the_constant_sigma(tmp_path):
+    """The template's uncertainty output is not taken over, because this graph has none."""
+    graph = onnx.ModelProto()
+    graph.CopyFrom(UPSTREAM["localization_net"]().graph)
+    del graph.graph.output[1]
+    found = drafted(tmp_path, graph, known_of("localization_net"))
+    (tmp_path / "contract.json").write_text(json.dumps(found.document))
+    report = examined(Candidate("m", tmp_path / "model.onnx", tmp_path / "contract.json"), 2)
+    (finding,) = [f for f in report.findings if f.state is State.WRONG]
+    assert (finding.found, finding.cure) == ("uncertainty/sigma_m is not filled in", *found.missing.values())
 
 
 @pytest.mark.parametrize(
@@ -215,7 +244,9 @@ def test_features_are_guessed_by_name_rank_and_type(name, dtype, shape, feature,
         ([("xy", 2), ("chol", 3)], "cholesky", False),
         ([("location", 2), ("sigma", 2)], "sigma", False),
         ([("position", 2), ("uncertainty", 2)], None, True),
-        ([("out", 2)], None, False),
+        ([("out", 2)], "constant", False),
+        ([("correlation_head", 2)], "constant", False),
+        ([("position", 2), ("heat_map", 900)], "constant", False),
     ],
 )
 def test_outputs_are_guessed_by_name_and_size(outputs, kind, requested):
@@ -228,7 +259,7 @@ def test_outputs_are_guessed_by_name_and_size(outputs, kind, requested):
     assert found.document["position"]["output"] == outputs[0][0]
     assert found.document["uncertainty"]["kind"] == kind
     assert ("uncertainty/kind" in found.missing) == requested
-    assert ("uncertainty/output" in found.missing) == (len(outputs) == 1)
+    assert ("uncertainty/sigma_m" in found.missing) == (kind == "constant")
 
 
 def test_draft_contains_only_valid_contract_keys(tmp_path):

@@ -180,3 +180,46 @@ def test_a_preset_needs_a_spectrogram():
     """Using a preset on a model without a spectrogram input is an error."""
     with pytest.raises(NoSuchModel, match="no input that looks like a spectrogram"):
         draft(graph(name="features", shape=("batch", 8, 3)), None, Stated(Preset.LIBROSA))
+
+
+RAW_IQ = {"level": "dbfs", "place": "start", "scale": 1, "position/axes": ["latitude", "longitude"]}
+
+
+@pytest.mark.parametrize(
+    ("length", "values", "min_samples"),
+    [(2000, {}, 2000), (48, {}, 48), ("n", {"length": 4096}, 4096), (2000, {"min_samples": 600, "pad": "edge"}, 600)],
+)
+def test_min_samples_fills_an_input_of_iq_unless_it_is_stated(length, values, min_samples):
+    """A shorter job is then refused instead of padded, so the draft need not ask how to pad."""
+    file = graph(name="x", shape=("batch", 14, 2, length), outputs=["xy"])
+    found = draft(file, None, Stated(None, RECORDING, RAW_IQ | {"uncertainty/sigma_m": 30} | values))
+    assert (found.missing, ModelContract.model_validate(found.document).min_samples) == ({}, min_samples)
+
+
+def test_min_samples_fills_the_longest_input():
+    """The spectrogram needs 4,096 samples."""
+    file = graph(Tensor("iq", "float32", ("batch", 14, 2, 5000)))
+    assert contract_of(file, place="start", scale=1).min_samples == 5000
+
+
+@pytest.mark.parametrize(
+    ("outputs", "values", "section"),
+    [
+        (["xy", "velocity"], {"sigma_m": 30}, {"kind": "constant", "sigma_m": 30}),
+        (["xy", "velocity"], {"kind": "constant"}, {"kind": "constant", "sigma_m": None}),
+        (["xy", "score"], {"kind": "sigma", "output": "score"}, {"kind": "sigma", "output": "score"}),
+    ],
+)
+def test_set_switches_between_an_output_and_a_constant_uncertainty(outputs, values, section):
+    """Neither fields nor questions of the other kind are left over."""
+    stated = Stated(values={f"uncertainty/{key}": value for key, value in values.items()})
+    found = draft(graph(outputs=outputs), None, stated)
+    assert found.document["uncertainty"] == section
+    asked = [place for place in found.document["card"]["open_questions"] if place.startswith("uncertainty")]
+    assert asked == [f"uncertainty/{key}" for key, value in section.items() if value is None]
+
+
+def test_constant_uncertainty_of_a_template_is_taken_over():
+    """The graph's second output is then not read."""
+    section = {"kind": "constant", "sigma_m": 30}
+    assert draft(graph(), {"uncertainty": section}).document["uncertainty"] == section

@@ -18,6 +18,7 @@ from heimdall.model.contract.document import METADATA_KEY, parse_contract
 from heimdall.model.graph import Size
 from worker.commands.model.check.document import OPEN_QUESTIONS
 from worker.commands.model.init.guesses import (
+    OWN_PREPROCESSING,
     Document,
     Guess,
     Questions,
@@ -94,11 +95,11 @@ def draft(file: OnnxFile, known: Mapping[str, Any] | None = None, stated: Stated
 _MAY_BE_NULL: Final = re.compile(r"sample_rate|area|uncertainty/(unit|axes)|inputs/.+/fmax")
 _WHICH_LIBRARY: Final = (
     "which library computed the spectrogram? Use --preset librosa or --preset torchaudio; for other code, answer the "
-    f"questions in card/{OPEN_QUESTIONS}"
+    f"questions in card/{OPEN_QUESTIONS}. {OWN_PREPROCESSING}"
 )
 _GENERAL: Final = {
     "sample_rate": "the sample rate that the model needs, in hertz, or null if it accepts any",
-    "min_samples": "minimum number of samples per receiver",
+    "min_samples": "minimum number of samples per receiver; it should fill the inputs, which are padded otherwise",
     "area": "where the model is valid: [west, south, east, north] or a GeoJSON Polygon",
     "level": (
         "the unit of power in training: `dbfs` (relative to full scale) or `dbm` (at the antenna). With `dbm`, each "

@@ -8,10 +8,22 @@ from typing import Any, Final, get_args
 
 from heimdall.model.contract.inputs import ColumnName
 from heimdall.model.graph import Size, Tensor
+from heimdall.wire.sigmf import MAX_CHANNELS
 
 Document = dict[str, Any]
 Questions = dict[str, str]
 
+OWN_PREPROCESSING: Final = (
+    "For any other input, choose the feature `iq`: export a wrapper that takes (batch, receiver, 2, sample), and "
+    "reshapes or preprocesses that for the network (docs/tutorial-model.md, Your own preprocessing)"
+)
+CONSTANT_SIGMA: Final = (
+    "the constant uncertainty of every fix, as one sigma in metres. Begin with a guess, then use the constant_sigma_m "
+    "that `heimdall evaluate` measures"
+)
+
+_LONGEST_TABLE: Final = MAX_CHANNELS
+"""An axis with more entries cannot list receivers, and is far too long for the kinds of column that exist."""
 _INTEGERS: Final = ("int32", "int64")
 _PAIR: Final = 2
 _WITHOUT_RECEIVER: Final = 3
@@ -80,7 +92,8 @@ def guess_input(tensor: Tensor, rows: int | None) -> Guess:
             return _columns(tensor, common)
         case _:
             question = (
-                "which feature is it? log_mel, iq, receiver_features, receiver_positions, receiver_ids or receiver_mask"
+                f"which feature is {tensor}? The worker computes log_mel, receiver_features, receiver_positions, "
+                f"receiver_ids and receiver_mask. {OWN_PREPROCESSING}"
             )
             return Guess(common | {"axes": None}, {"feature": question})
 
@@ -112,9 +125,22 @@ def _feature(tensor: Tensor) -> str | None:
     if rank == _WITH_RECEIVER:
         likely = "iq" if _PAIR in (tensor.shape or ())[1:] else "log_mel"
         return named if named in {"iq", "log_mel"} else likely
-    if rank == _WITHOUT_RECEIVER:
-        return named if named in {"iq", "log_mel", "receiver_positions"} else "receiver_features"
-    return None
+    return _feature_of_matrix(tensor, named) if rank == _WITHOUT_RECEIVER else None
+
+
+def _feature_of_matrix(tensor: Tensor, named: str | None) -> str | None:
+    """Guess the feature of an input with two axes besides the batch: a table, or the signal of a single receiver."""
+    if named in {"log_mel", "receiver_positions"}:
+        return named
+    sizes = (tensor.shape or ())[1:]
+    if named != "iq" and not any(map(_is_long, sizes)):
+        return "receiver_features"
+    # The feature cannot put I and Q of several receivers on one axis, as in (batch, 6, 2000).
+    return "iq" if _PAIR in sizes or not any(isinstance(size, int) for size in sizes) else None
+
+
+def _is_long(size: Size) -> bool:
+    return isinstance(size, int) and size > _LONGEST_TABLE
 
 
 def _log_mel(tensor: Tensor, common: Document, rows: int | None) -> Guess:
@@ -173,8 +199,7 @@ _LOG_MEL_QUESTIONS: Final = {
 
 
 def _iq(tensor: Tensor, common: Document) -> Guess:
-    last = (tensor.shape or (None,))[-1] == _PAIR
-    axes = _with_receiver(tensor, ["sample", "iq"] if last else ["iq", "sample"])
+    axes = _iq_axes((tensor.shape or ())[1:])
     document = common | {
         "axes": axes,
         "length": _fixed(tensor, axes, "sample"),
@@ -196,6 +221,15 @@ def _iq(tensor: Tensor, common: Document) -> Guess:
     )
 
 
+def _iq_axes(sizes: tuple[Size, ...]) -> list[str]:
+    """Name the axes of IQ, given their sizes after the batch's. I and Q are on the last axis of size 2."""
+    pair = max((index for index, size in enumerate(sizes) if size == _PAIR), default=len(sizes) - _PAIR)
+    others = [size for index, size in enumerate(sizes) if index != pair]
+    axes = ["sample", "receiver"] if _is_long(others[0]) else ["receiver", "sample"]
+    axes = axes if len(others) > 1 else ["sample"]
+    return ["batch", *axes[:pair], "iq", *axes[pair:]]
+
+
 def _columns(tensor: Tensor, common: Document) -> Guess:
     axes = ["batch", "receiver", "column"]
     count = _fixed(tensor, axes, "column")
@@ -205,13 +239,13 @@ def _columns(tensor: Tensor, common: Document) -> Guess:
         if common["feature"] == "receiver_positions"
         else (
             f"the columns in order: {', '.join(get_args(ColumnName))} (arrival_* and time_sigma_ns need `timing`); "
-            "set offset and scale as in training: the model gets (value - offset)/scale"
+            f"set offset and scale as in training: the model gets (value - offset)/scale. {OWN_PREPROCESSING}"
         )
     )
     return Guess(common | {"axes": axes, "columns": [{"name": None}] * (count or 1)}, {"columns": question})
 
 
-def _with_receiver(tensor: Tensor, own: list[str], rows: int | None = None) -> list[str]:
+def _with_receiver(tensor: Tensor, own: list[str], rows: int | None) -> list[str]:
     sizes = list((tensor.shape or ())[1:])
     if tensor.shape is not None and len(tensor.shape) == _WITHOUT_RECEIVER:
         return ["batch", *own]
@@ -235,7 +269,7 @@ def guess_position(outputs: list[Tensor]) -> Guess:
     """Draft the contract's `position` section from the graph's outputs."""
     pairs = [tensor for tensor in outputs if _components(tensor) in {None, _PAIR}]
     named = [tensor for tensor in pairs if _named(tensor, _POSITION)]
-    rest = [tensor for tensor in pairs if not _named(tensor, _UNCERTAINTY)]
+    rest = [tensor for tensor in pairs if len(outputs) == 1 or not _named(tensor, _UNCERTAINTY)]
     chosen = next(iter([*named, *rest]), None)
     document: Document = {
         "output": chosen.name if chosen else None,
@@ -259,20 +293,21 @@ def guess_position(outputs: list[Tensor]) -> Guess:
     }
     which = (
         "which output is the position? It must hold both coordinates. If the network has a separate output for each, "
-        "join them into one output of the shape [batch, 2], as with torch.cat([lat, lon], dim=1), and export it again"
+        "join them into one output of the shape [batch, 2], as with torch.cat([lat, lon], dim=1), and export it again. "
+        "Likewise, convert a heat map or three coordinates in the graph"
     )
     return Guess(document, questions if chosen else questions | {"output": which})
 
 
 def guess_uncertainty(outputs: list[Tensor], position: str | None) -> Guess:
     """Draft the contract's `uncertainty` section from the graph's outputs, ignoring the position output."""
-    others = [tensor for tensor in outputs if tensor.name != position]
+    others = [tensor for tensor in outputs if tensor.name != position and len(outputs) > 1]
     named = [tensor for tensor in others if _named(tensor, _UNCERTAINTY)]
     # Exporters name outputs after their last operator, unless they are told otherwise.
-    chosen = next(iter(named or [tensor for tensor in others if not _named(tensor, _CONFIDENCE)]), None)
+    unnamed = [tensor for tensor in others if not _named(tensor, _CONFIDENCE) and (_components(tensor) or 1) <= _TRIPLE]
+    chosen = next(iter(named or unnamed), None)
     if chosen is None:
-        document = {"output": None, "kind": None}
-        return Guess(document, {"output": "which output is the uncertainty? Workers need one"})
+        return Guess({"kind": "constant", "sigma_m": None}, {"sigma_m": CONSTANT_SIGMA})
     kind = next((kind for kind, words in _KINDS if _named(chosen, words)), None)
     questions = {
         "kind": (
@@ -292,13 +327,16 @@ def guess_uncertainty(outputs: list[Tensor], position: str | None) -> Guess:
             "the variance)"
         )
     if not named:
-        questions["output"] = f"is {chosen.name} the uncertainty, and {position} the position?"
+        questions["output"] = (
+            f"is {chosen.name} the uncertainty, and {position} the position? If no output is an uncertainty, give a "
+            "constant one with --set uncertainty/sigma_m=METRES"
+        )
     return Guess({"output": chosen.name, "kind": kind, "of": "axis" if per_axis else None}, questions)
 
 
 def guess_confidence(outputs: list[Tensor]) -> Document | None:
     """Draft the contract's `confidence` section, or return None if no output looks like a confidence."""
-    chosen = next((tensor for tensor in outputs if _named(tensor, _CONFIDENCE)), None)
+    chosen = next((tensor for tensor in outputs if _named(tensor, _CONFIDENCE) and len(outputs) > 1), None)
     return {"output": chosen.name} if chosen else None
 
 

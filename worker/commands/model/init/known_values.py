@@ -67,9 +67,9 @@ def _input(drafted: Document, known: Document) -> Document:
 
 def _output(drafted: Document, known: Document, outputs: list[str]) -> Document:
     merged = drafted | deepcopy(known)
-    if merged.get("output") not in outputs:
-        merged["output"] = drafted["output"]
-    return merged
+    if merged.get("output") in outputs or known.get("kind") == "constant":
+        return merged
+    return merged | {"output": drafted["output"]} if "output" in drafted else drafted
 
 
 def _receivers(drafted: Document, known: Document | None) -> Document:

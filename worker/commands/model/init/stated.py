@@ -10,9 +10,9 @@ from typing import Any, Final
 import orjson
 
 from heimdall.jobs.recording import JobDataset
-from heimdall.model.contract.document import ModelContract
+from heimdall.model.contract.document import OUTPUT_FIELDS, ModelContract
 from heimdall.model.contract.inputs import LogMelInput
-from worker.commands.model.init.guesses import Document, Questions
+from worker.commands.model.init.guesses import CONSTANT_SIGMA, Document, Questions
 from worker.commands.model.init.known_values import value_at
 from worker.commands.model.init.slots import draft_slots
 from worker.commands.model.inputs import NoSuchModel
@@ -110,7 +110,8 @@ def apply_stated(document: Document, questions: Questions, stated: Stated) -> No
     ):
         answer(place, value)
     _choose_receivers(document, questions, stated)
-    for place, value in _implied(document, mels, stated.preset, masked="receiver_mask" in features.values()):
+    _choose_uncertainty(document, questions, stated)
+    for place, value in _implied(document, features, stated.preset):
         if place in questions and value is not None:
             answer(place, value)
 
@@ -123,6 +124,24 @@ def _choose_receivers(document: Document, questions: Questions, stated: Stated) 
         document["receivers"].pop("set", None)
         for place in ("receivers/set", "receivers/set/max"):
             questions.pop(place, None)
+
+
+def _choose_uncertainty(document: Document, questions: Questions, stated: Stated) -> None:
+    """Remove the drafted fields that the chosen kind of uncertainty does not use. Stating `sigma_m` chooses a kind."""
+    section = document["uncertainty"]
+    if not isinstance(section, dict) or "uncertainty" in stated.values:
+        return
+    if "uncertainty/sigma_m" in stated.values and "uncertainty/kind" not in stated.values:
+        section["kind"] = "constant"
+    is_constant = section.get("kind") == "constant"
+    for name in OUTPUT_FIELDS if is_constant else ("sigma_m",):
+        if f"uncertainty/{name}" not in stated.values:
+            section.pop(name, None)
+            questions.pop(f"uncertainty/{name}", None)
+    if is_constant:
+        questions.pop("uncertainty/kind", None)
+        if section.setdefault("sigma_m", None) is None:
+            questions["uncertainty/sigma_m"] = CONSTANT_SIGMA
 
 
 def _of_preset(document: Document, mels: list[str], preset: Preset) -> Iterator[tuple[str, Any]]:
@@ -151,28 +170,46 @@ def _places(document: Document, features: Mapping[str, str], key: str) -> list[s
     )
 
 
-def _implied(document: Document, mels: list[str], preset: Preset | None, *, masked: bool) -> Iterator[tuple[str, Any]]:
+def _implied(document: Document, features: Mapping[str, str], preset: Preset | None) -> Iterator[tuple[str, Any]]:
     """Derive further fields of a draft model contract from those already set, and yield (JSON path, value) pairs.
 
     The value is None if it cannot be derived. The caller must write each value into the draft before requesting the
     next, because later values depend on earlier ones.
     """
     known = partial(value_at, document)
-    slots = known("receivers/slots")
+    slots, masked = known("receivers/slots"), "receiver_mask" in features.values()
     rows = len(slots) if isinstance(slots, list) else known("receivers/set/max")
     yield "receivers/min_present", None if masked else rows  # Without a mask, the graph cannot tell an empty row.
     if known("position/origin") is None and known("position/axes/0") in ("latitude", "longitude"):
         yield "position/frame", "wgs84_deg"
-    for mel in mels:
+    for mel in (place for place, feature in features.items() if feature == "log_mel"):
         yield f"{mel}/sample_rate", known("sample_rate")
         yield f"{mel}/receiver_padding", "fill" if rows and known("receivers/min_present") == rows else None
-        n_fft, count = known(f"{mel}/n_fft"), known(f"{mel}/frames/count") or 1
-        if preset and isinstance(n_fft, int):
+        if preset and isinstance(n_fft := known(f"{mel}/n_fft"), int):
             yield f"{mel}/hop", n_fft // 2
-            if isinstance(hop := known(f"{mel}/hop"), int) and isinstance(count, int):
-                # Shorter jobs are refused, because training may never have seen padding.
-                uncentred = n_fft if known(f"{mel}/boundary") == "none" else 0
-                yield "min_samples", max(n_fft, (count - 1) * hop + uncentred)
+    # Shorter jobs are refused, because training may never have seen padding.
+    filling = {place: _filling_samples(known(place), preset) for place in features}
+    yield "min_samples", max(filling.values(), default=0) or None
+    for place, samples in filling.items():
+        is_never_padded = isinstance(least := known("min_samples"), int) and 0 < samples <= least
+        yield f"{place}/pad", "zeros" if is_never_padded else None
+
+
+def _filling_samples(bound: Any, preset: Preset | None) -> int:
+    """Return the number of samples per receiver that fill a drafted input, or 0 if that is unknown or any.
+
+    A spectrogram counts only with a preset. Other training code may well pad, as that of the example contracts does.
+    """
+    match bound:
+        case {"feature": "iq", "length": int(length)}:
+            return length
+        case {"n_fft": int(n_fft), "hop": int(hop), "frames": {"count": int(count)}} if preset:
+            uncentred = n_fft if bound.get("boundary") == "none" else 0
+            return max(n_fft, (count - 1) * hop + uncentred)
+        case {"n_fft": int(n_fft)} if preset:
+            return n_fft
+        case _:
+            return 0
 
 
 def _put(document: Document, place: str, value: Any) -> None:

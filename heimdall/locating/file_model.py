@@ -161,7 +161,8 @@ class FileModel:
         for times in {sample.times for sample in run.samples}:  # The items of a batch job share theirs.
             times.inference += took_s
         try:
-            fixes = read_fixes(self.model, list(zip([sample.job for sample in run.samples], outputs, strict=True)))
+            items = zip(run.samples, outputs, strict=True)
+            fixes = read_fixes(self.model, [(sample.job, sample.length, output) for sample, output in items])
         except ValueError as error:  # A worker finds this out in its warm-up.
             raise ModelRejected(f"the model's outputs do not match its contract: {error}") from error
         return dict(zip(run.samples, fixes, strict=True))

@@ -90,29 +90,33 @@ class LocatedSample:
     assessment: Assessment
 
 
-def read_fixes(model: Model, samples: Sequence[tuple[JobSpec, RawOutput]]) -> list[LocatedSample | JobError]:
-    """Convert each item's raw model output to an assessed fix, or to the error that prevents one."""
+def read_fixes(model: Model, samples: Sequence[tuple[JobSpec, int, RawOutput]]) -> list[LocatedSample | JobError]:
+    """Convert each item's raw model output to an assessed fix, or to the error that prevents one.
+
+    Args:
+        samples: for each item, its job, its number of IQ samples per receiver, and its output.
+    """
     if not samples:
         return []
-    outputs = {name: np.array([output.row[name] for _, output in samples]) for name in model.contract.outputs}
-    estimates = model.read(outputs, [output.rows.origin for _, output in samples])
+    outputs = {name: np.array([output.row[name] for _, _, output in samples]) for name in model.contract.outputs}
+    estimates = model.read(outputs, [output.rows.origin for _, _, output in samples])
     places = [
         (0.0, 0.0) if fault else estimate[:2] for estimate, fault in zip(estimates.items, estimates.faults, strict=True)
     ]
     outside = model.admission.outside_area(*np.array(places).T).tolist()
     return [
-        InferenceFailed(fault) if fault else _assessed(model, job, output, estimate, outside=is_outside)
-        for (job, output), estimate, fault, is_outside in zip(
+        InferenceFailed(fault) if fault else _assessed(model, job, length, output, estimate, outside=is_outside)
+        for (job, length, output), estimate, fault, is_outside in zip(
             samples, estimates.items, estimates.faults, outside, strict=True
         )
     ]
 
 
-def _assessed(
-    model: Model, job: JobSpec, output: RawOutput, estimate: Estimate, *, outside: bool
+def _assessed(  # noqa: PLR0913
+    model: Model, job: JobSpec, length: int, output: RawOutput, estimate: Estimate, *, outside: bool
 ) -> LocatedSample | JobError:
     try:
-        assessment = assess(model, job.recording, output.rows, output.row, estimate, job.confidences)
+        assessment = assess(model, job.recording, length, output.rows, output.row, estimate, job.confidences)
     except JobError as error:
         return error.detach_traceback()
     if (range_hz := model.contract.frequency_range_hz) is not None:

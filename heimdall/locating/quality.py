@@ -40,6 +40,7 @@ from heimdall.locating.signal_warnings import (
 from heimdall.locating.within import UNUSED, WITHIN_WARNING_FLAGS, Circle
 from heimdall.model.contract.checks import Check, CheckFlag
 from heimdall.model.hops import allowing_for_hops
+from heimdall.model.lengths import LENGTH_WARNING_FLAGS
 from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, OUTLIER, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_second_position
@@ -55,6 +56,7 @@ WARNING_FLAGS: Final[Mapping[str, str | None]] = {
     "second_position": "poor_geometry",
     "receiver_left_out": "inconsistent",
     **CLOCK_WARNING_FLAGS,
+    **LENGTH_WARNING_FLAGS,
     **PATH_WARNING_FLAGS,
     **SIGNAL_WARNING_FLAGS,
     **WITHIN_WARNING_FLAGS,
@@ -99,12 +101,19 @@ UNCHECKED: Final = Assessment()
 
 
 def assess(  # noqa: PLR0913, PLR0917
-    model: Model, recording: JobDataset, rows: ReceiverRows, row: Row, fix: Estimate, confidences: Sequence[float]
+    model: Model,
+    recording: JobDataset,
+    length: int,
+    rows: ReceiverRows,
+    row: Row,
+    fix: Estimate,
+    confidences: Sequence[float],
 ) -> Assessment:
     """Assess the quality of a fix. The IQ is not read, because the model output may come from the cache.
 
     Args:
         recording: the job's metadata.
+        length: the sample's number of IQ samples per receiver.
         rows: the receivers' rows in the model's tensors.
         row: the sample's raw outputs and measures.
         fix: position and covariance read from `row`.
@@ -115,6 +124,7 @@ def assess(  # noqa: PLR0913, PLR0917
         ReceiverMismatch: the receivers are at too few distinct sites.
     """
     warnings = dict(ignored_statement(model, recording)) if recording.transmitter else {}
+    warnings |= model.plan.length_warnings(length)
     members: Members = {}
     circle = Circle.of(recording) if model.plan.uses_within else None
     if circle:

@@ -26,6 +26,7 @@ from heimdall.model.contract.inputs import (
     ReceiverMaskInput,
     ReceiverPositionsInput,
 )
+from heimdall.model.lengths import length_warnings
 from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, Measures
 from heimdall.model.receiver_columns import GroupArrivals, ReceiverColumns
 from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows, RowAssigner, dead_channels
@@ -71,6 +72,8 @@ class FeaturePlan:
 
         Only recordings with equal keys can share an inference batch.
         """
+        self.length_warnings = lru_cache(maxsize=64)(partial(length_warnings, contract))
+        """Returns the warnings about padding and cropping, given a recording's length. Callers must not change them."""
 
     @property
     def measures(self) -> tuple[str, ...]:

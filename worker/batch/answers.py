@@ -129,7 +129,8 @@ def read_outputs(jobs: Sequence[AdmittedJob], outputs: Mapping[Sample, RawOutput
             else:
                 by_version.setdefault(job.version, {})[sample] = output
     for version, version_outputs in by_version.items():
-        fixes = read_fixes(version.model, [(sample.job, output) for sample, output in version_outputs.items()])
+        items = [(sample.job, sample.length, output) for sample, output in version_outputs.items()]
+        fixes = read_fixes(version.model, items)
         results.update(zip(version_outputs, fixes, strict=True))
     elapsed_s = time.perf_counter() - started
     computed = []

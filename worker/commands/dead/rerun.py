@@ -145,7 +145,8 @@ def _infer(model: Model, tensors: Tensors) -> Outputs:
 
 def _read_fix(model: Model, job: JobSpec, item: Item, values: Outputs) -> LocatedSample:
     row = {name: values[name][0] for name in (*model.contract.outputs, *model.plan.measures)}
-    (located,) = read_fixes(model, [(job, RawOutput(item.rows, row, item.capture.clipped))])
+    output = RawOutput(item.rows, row, item.capture.clipped)
+    (located,) = read_fixes(model, [(job, item.capture.samples.shape[1], output)])
     if isinstance(located, JobError):
         raise located
     return located

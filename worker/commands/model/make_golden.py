@@ -1,7 +1,7 @@
 """`heimdall model golden`: make golden vectors from recordings and the outputs of the training code."""
 
 import base64
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -18,6 +18,7 @@ from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.support.job_errors import JobError
 from worker.child import ChildLimits, Line, Tell, run_child
+from worker.commands.model.check.answers import CLAMP_REMEDY
 from worker.commands.model.inputs import (
     Candidate,
     Document,
@@ -86,6 +87,9 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
         all_reproduced &= _explain(
             meta, Golden.model_validate(vector), got, given=stated is not None, messages=messages
         )
+    if not all_reproduced:
+        for cause in _likely_causes(wanted, document, computed):
+            messages.print(f"Possible cause: {cause}.", style="yellow", soft_wrap=True)
     if any(_has_negative_sigma(outputs, contract) for outputs in computed):
         messages.print(
             f"The output {contract.uncertainty.output} is negative, which a sigma or variance cannot be. It is "
@@ -103,6 +107,15 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
         )
     document["golden"] = [*(document.get("golden") or [] if wanted.add else []), *vectors]
     return document, all_reproduced
+
+
+def _likely_causes(wanted: Wanted, document: Document, computed: list[dict[str, list[Any]]]) -> Iterator[str]:
+    """Yield what in the graph may explain a deviation. The search may exceed a limit, and then yields nothing."""
+    if not all(np.isfinite(values).all() for outputs in computed for values in outputs.values()):
+        yield f"the model's outputs are not finite; {CLAMP_REMEDY}"
+    order = {"model": str(wanted.found.model), "contract": document}
+    for line in run_child("worker.commands.model.check.interior", order, wanted.limits).lines:
+        yield from line["causes"]
 
 
 def _has_negative_sigma(outputs: Mapping[str, list[Any]], contract: ModelContract) -> bool:

@@ -25,7 +25,11 @@ PLAUSIBLE: Final = "position"
 RESOLUTION: Final = "resolution"
 UNCERTAINTY: Final = "uncertainty"
 
-_RECORDINGS: Final = 32
+CLAMP_REMEDY: Final = (
+    "look for a division by 0 or a log of 0, as on silence, padding or an absent receiver. PyTorch's exporter deletes "
+    "`+ 1e-8` and anything smaller, so clamp instead, as in `x / level.clamp_min(1e-8)`"
+)
+RECORDINGS: Final = 32
 _SHOWN: Final = 3
 # A fix that moves less than this between batch sizes is the same for every purpose.
 _SHIFT_M: Final = 1.0
@@ -54,7 +58,7 @@ def check_answers(model: Model, file: OnnxFile, max_batch: int, report: Report) 
 
     A model that needs the same signal at several receivers is allowed to reject recordings without such a signal.
     """
-    batch, refused = batch_of(model, synthetic_recordings(model.contract, _RECORDINGS))
+    batch, refused = batch_of(model, synthetic_recordings(model.contract, RECORDINGS))
     if len(batch):
         refused = [(label, error) for label, error in refused if not isinstance(error, NoCommonSignal)]
     for label, error in refused[:_SHOWN]:
@@ -111,7 +115,7 @@ def _one_by_one(model: Model, batch: Batch) -> str:
             "each item works when it is run alone, so the graph seems to take only one at a time: export the model "
             "with a dynamic batch axis"
         )
-    return f"these also fail alone: {_list(failing)}"
+    return f"these also fail alone: {some_labels(failing)}"
 
 
 def _check_faults(batch: Batch, fixes: Estimates, infinite: list[str], report: Report) -> None:
@@ -120,20 +124,22 @@ def _check_faults(batch: Batch, fixes: Estimates, infinite: list[str], report: R
         if fault is not None:
             faults.setdefault(fault, []).append(label)
     for fault, labels in faults.items():
+        is_nan_in_silence = bool(infinite) and any(label.startswith("silence") for label in labels)
         if batch.unheard.issuperset(labels):
             report.warn(
                 ANSWERS,
-                f"{fault} for the test recordings {_list(labels)}, in which no receiver detects a signal "
+                f"{fault} for the test recordings {some_labels(labels)}, in which no receiver detects a signal "
                 "(measurement/signal_above_db)",
-                "such jobs fail with inference_failed; to answer them, make the graph accept an empty mask",
+                "such jobs fail with inference_failed; to answer them, make the graph accept an empty mask"
+                + (f", and {CLAMP_REMEDY}" if is_nan_in_silence else ""),
                 items=labels,
             )
             continue
         hint = f"not finite: {', '.join(infinite)}; " if infinite else ""
         report.fail(
             ANSWERS,
-            f"{fault} for {len(labels)} of {len(batch)} test recordings: {_list(labels)}",
-            f"{hint}{_REMEDIES.get(fault, _ELSE)}",
+            f"{fault} for {len(labels)} of {len(batch)} test recordings: {some_labels(labels)}",
+            f"{hint}{CLAMP_REMEDY if is_nan_in_silence else _REMEDIES.get(fault, _ELSE)}",
             items=labels,
         )
     if not faults:
@@ -332,7 +338,7 @@ def _judge_batch(batch: Batch, differences: _Differences, remedy: str, report: R
         report.fail(
             BATCH,
             "whether these recordings give a fix depends on whether they run alone or in a batch: "
-            f"{_list(differences.fix_or_none)}",
+            f"{some_labels(differences.fix_or_none)}",
             remedy,
             **figures,
         )
@@ -362,6 +368,7 @@ def _valid(fixes: Estimates) -> NDArray[np.bool_]:
     return np.array([fault is None for fault in fixes.faults])
 
 
-def _list(labels: list[str]) -> str:
+def some_labels(labels: list[str]) -> str:
+    """Format the first few distinct labels of test recordings."""
     names = list(dict.fromkeys(labels))
     return "; ".join(names[:_SHOWN]) + (f"; … ({len(names)} kinds)" if len(names) > _SHOWN else "")

@@ -10,7 +10,7 @@ import orjson
 from heimdall.commands.common.messages import stderr, stdout
 from heimdall.doctor.finding import Finding, State
 from worker.child import ChildLimits, run_child
-from worker.commands.model.check.report import Report, show
+from worker.commands.model.check.report import INTERIOR, Report, show
 from worker.commands.model.inputs import Candidate, NoWeights, candidate
 
 
@@ -66,7 +66,9 @@ def examine_in_child(found: Candidate, max_batch: int, limits: ChildLimits) -> R
             "max_batch": max_batch,
         }
         ended = run_child("worker.commands.model.check.examine", order, limits, take)
-    if ended.death is not None:
+    if ended.death is not None and begun == INTERIOR:
+        report.skip(INTERIOR, f"not searched for hidden NaNs and inexact DFTs: the search {ended.death}")
+    elif ended.death is not None:
         report.fail(
             "process",
             f"a worker would reject the model, because in the step `{begun}` it {ended.death}",

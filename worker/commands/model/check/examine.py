@@ -26,7 +26,8 @@ from worker.child import Line, Tell
 from worker.commands.model.check.answers import check_answers
 from worker.commands.model.check.document import read_document
 from worker.commands.model.check.golden import check_golden
-from worker.commands.model.check.report import Report
+from worker.commands.model.check.interior import check_interior
+from worker.commands.model.check.report import INTERIOR, Report
 from worker.commands.model.check.synthetic import Batch, batch_of, run_batch, synthetic_recordings
 from worker.commands.model.inputs import Candidate
 from worker.commands.model.onnx_file import OnnxFile, external_data, read_onnx
@@ -66,6 +67,8 @@ def examine(candidate: Candidate, max_batch: int, report: Report, begin: Callabl
         check_answers(model, file, read[0].limited(max_batch), report)
         begin("worker")
         _as_a_worker(candidate, read[1], max_batch, report)
+        begin(INTERIOR)  # Last, so that the verdict is complete even if this step exceeds a limit.
+        check_interior(model, candidate.model, report, golden_fails=bool(read[0].golden) and _failed(report, "golden"))
     mentioned = {finding.what for finding in report.findings}
     for check in _CHECKS:
         if check not in mentioned:
@@ -234,8 +237,11 @@ def _as_a_worker(candidate: Candidate, contract: bytes, max_batch: int, report: 
             load_version(directory, record, LoadOptions(max_batch))
         except ModelRejected as error:
             report.fail("worker", f"a worker would reject the model: {error}", "see the checks above")
-        else:
-            report.ok("worker", f"a worker would accept the model, with HEIMDALL_MAX_BATCH_SIZE={max_batch}")
+            return
+    if report.passed:
+        report.ok("worker", f"a worker can load the model, with HEIMDALL_MAX_BATCH_SIZE={max_batch}")
+    else:
+        report.skip("worker", "no verdict: a worker's own validation does not include the checks that failed")
 
 
 def work(order: Line, tell: Tell) -> None:

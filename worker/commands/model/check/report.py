@@ -13,6 +13,8 @@ from heimdall.doctor.finding import Finding, State
 
 STATUS: Final = {State.WELL: "ok", State.NOTE: "warn", State.WRONG: "fail", State.SKIPPED: "skip"}
 """Label that the report shows for each state of a finding."""
+INTERIOR: Final = "interior"
+"""Name of the last step, which looks inside the graph. A model passes even if this step cannot finish."""
 _PART: Final = "model"
 _STYLES: Final = {State.WELL: "green", State.NOTE: "yellow", State.WRONG: "bold red", State.SKIPPED: "dim"}
 _DIGEST_SHOWN: Final = 19  # "sha256:" and twelve digits

@@ -4,13 +4,19 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from heimdall.wire.control import TrialFigures
-from worker.rollout.checklist import PLACES, SAMPLES, Point, lacking_proof, verdict_of
+from worker.rollout.checklist import (
+    PLACES,
+    SAMPLES,
+    Point,
+    coverage_remedy,
+    lacking_proof,
+    lacks_only_coverage,
+    verdict_of,
+)
 from worker.rollout.contradiction import PLACE_SIGMAS
 from worker.rollout.verdict import PROVING_JOBS
 
-_SEND_BEACONS: Final = (
-    "send labelled recordings with `heimdall evaluate FOLDER --beacons`, as one of the workers' HEIMDALL_TRUTH_USERS"
-)
+_SEND: Final = "labelled recordings with `heimdall evaluate FOLDER --beacons`"
 
 
 class Traffic(NamedTuple):
@@ -42,14 +48,30 @@ def advice(points: Sequence[Point], trial: TrialFigures, traffic: Traffic) -> st
             f"answered at most {traffic.canary_jobs}. Jobs go to it by session, so with few sessions, it may never get "
             f"one. If jobs are arriving, raise its --weight, or run `heimdall ctl shadow {version}`."
         )
+    send = _send_beacons(trial)
     if "samples" in unknown or unknown == {"latency"}:
-        return f"Wait until {SAMPLES} samples have been compared and some timed, or {_SEND_BEACONS}."
+        return f"Wait until {SAMPLES} samples have been compared and some timed, or {send}."
     if "places" in unknown:
         return (
             f"The jobs come from too few places. Waiting helps only if transmitters move, or new ones appear. "
-            f"Otherwise, {_SEND_BEACONS}; they must be from {PLACES} places, {PLACE_SIGMAS:g} of production's sigmas "
+            f"Otherwise, {send}; they must be from {PLACES} places, {PLACE_SIGMAS:g} of production's sigmas "
             f"apart. If the area is too small for that, or no other places matter, decide by the points above, and run "
             f"`heimdall ctl promote {version}`, which needs no pass."
         )
+    return _about_beacons(trial)
+
+
+def _about_beacons(trial: TrialFigures) -> str:
     lacking = lacking_proof(trial) or "they must be spread more evenly over the places"
-    return f"Waiting will not help, because only beacons can decide: {lacking}. To add some, {_SEND_BEACONS}."
+    if lacks_only_coverage(trial):
+        return f"Neither waiting nor more beacons will help: {lacking}{coverage_remedy(trial)}."
+    return f"Waiting will not help, because only beacons can decide: {lacking}. To add some, {_send_beacons(trial)}."
+
+
+def _send_beacons(trial: TrialFigures) -> str:
+    if not trial.beacon_fixes:
+        return f"send {_SEND}, as one of the workers' HEIMDALL_TRUTH_USERS"
+    return (
+        f"send other {_SEND} (the trial already has {trial.beacon_fixes:,} beacon fixes from {trial.beacon_places:,} "
+        "places, and a repeated recording counts once)"
+    )

@@ -11,6 +11,7 @@ from typing import Any, Final, Literal, NamedTuple
 from scipy.special import bdtr
 
 from heimdall.wire.control import ComparisonFigures, Rollback, TrialFigures
+from worker.rollout.comparison import widening_advice
 from worker.telemetry.performance import summarise_comparisons
 
 State = Literal["pass", "fail", "unknown", "skipped"]
@@ -118,8 +119,8 @@ def check(evidence: Evidence) -> list[Point]:
 def _points(evidence: Evidence) -> list[Point]:
     trial = (evidence.comparison and evidence.comparison.trial) or TrialFigures()
     beacons = [_beacon_error(trial), _beacon_coverage(trial)]
-    agreement = list(_agreement(evidence.comparison))
     lacking = lacking_proof(trial)
+    agreement = list(_agreement(evidence.comparison, lacking))
     is_proven = lacking is None and all(point.state == "pass" for point in beacons)
     if is_proven and (evidence.expects_change or _is_more_accurate(trial)):
         agreement = [
@@ -152,13 +153,16 @@ def verdict_of(points: Iterable[Point]) -> Verdict:
 
 def lacking_proof(trial: TrialFigures) -> str | None:
     """Say why the beacons cannot vouch for the version where it differs from production, or return None if they can."""
-    if trial.beacons is None or trial.beacon_fixes < BEACON_FIXES or trial.beacon_places < PLACES:
+    if trial.beacons is None or not _has_enough_beacons(trial):
         return (
             f"a verdict needs {BEACON_FIXES} beacon fixes from {PLACES} places, and there are {trial.beacon_fixes:,} "
             f"from {trial.beacon_places:,}"
         )
     if trial.beacons.coverage95 < _PROVEN_COVERAGE:
-        return f"its ellipses must contain {_percent(_PROVEN_COVERAGE)} of the beacons, whatever production's do"
+        return (
+            f"its ellipses must contain {_percent(_PROVEN_COVERAGE)} of the beacons, whatever production's do, but "
+            f"contain {_percent(trial.beacons.coverage95)}"
+        )
     at_beacons, elsewhere = trial.beacon_contradiction_rate or 0.0, trial.other_contradiction_rate or 0.0
     if elsewhere > _MORE_ELSEWHERE * at_beacons + _CHANCE_CONTRADICTIONS:
         return (
@@ -166,6 +170,23 @@ def lacking_proof(trial: TrialFigures) -> str | None:
             f"{_percent(elsewhere)} of the others"
         )
     return None
+
+
+def _has_enough_beacons(trial: TrialFigures) -> bool:
+    return trial.beacon_fixes >= BEACON_FIXES and trial.beacon_places >= PLACES
+
+
+def lacks_only_coverage(trial: TrialFigures) -> bool:
+    """Return whether there are enough beacons, but the version's ellipses contain too few of them to confirm it."""
+    return _has_enough_beacons(trial) and trial.beacons is not None and trial.beacons.coverage95 < _PROVEN_COVERAGE
+
+
+def coverage_remedy(trial: TrialFigures) -> str:
+    """Return a sentence to append about a low coverage, or nothing if larger errors may be the cause of it."""
+    ours, theirs = trial.beacons, trial.production_beacons
+    if ours is None or theirs is None or ours.error_p50_m > LARGER_ERROR * theirs.error_p50_m:
+        return ""
+    return f". {widening_advice(ours.coverage95)}"
 
 
 def _excused(point: Point, state: State, remark: str) -> Point:
@@ -209,8 +230,8 @@ def _latency(trial: TrialFigures, p95_ms: float | None) -> Point:
     return Point("latency", _state(fails=is_too_slow), detail)
 
 
-def _agreement(comparison: ComparisonFigures | None) -> Iterator[Point]:
-    """Yield the points that compare the version's fixes with production's."""
+def _agreement(comparison: ComparisonFigures | None, lacking: str | None) -> Iterator[Point]:
+    """Yield the points that compare the version's fixes with production's. `lacking` is from `lacking_proof`."""
     figures: Mapping[str, Any] = summarise_comparisons([comparison] if comparison else [])
     places, rate, median = figures["compared_places"], figures["contradiction_rate"], figures["distance_p50_sigmas"]
     has_places = places >= PLACES
@@ -243,13 +264,13 @@ def _agreement(comparison: ComparisonFigures | None) -> Iterator[Point]:
     # At a few places, production may be the one that is wrong.
     failed: State = "fail" if has_places else "unknown"
     for name, (fails, detail) in findings.items():
-        doubt = _doubt_about_coverage(width, implied) if name == "ellipses" and not fails else None
+        doubt = _doubt_about_coverage(width, implied, lacking) if name == "ellipses" and not fails else None
         yield Point(name, "unknown", doubt) if doubt else Point(name, failed if fails else "pass", detail)
 
 
-def _doubt_about_coverage(width: float, implied: float | None) -> str | None:
+def _doubt_about_coverage(width: float, implied: float | None, lacking: str | None) -> str | None:
     """Say why agreement with production cannot vouch for the version's ellipses, or return None if it can."""
-    ratio, remedy = f"{width:.2g} times as wide as production's", f"beacons at {PLACES} places would tell"
+    ratio, remedy = f"{width:.2g} times as wide as production's", lacking or "the points on beacons decide"
     if implied is None:  # Workers of 0.7.0 do not report it.
         return f"{ratio}, which may be too narrow; {remedy}" if width < 1 / WIDER else None
     if implied >= IMPLIED_COVERAGE:
@@ -289,9 +310,12 @@ def _beacon_coverage(trial: TrialFigures) -> Point:
         f"{_percent(ours)} of its 95 % ellipses contain the beacon, and {_percent(theirs)} of production's; "
         f"{_percent(limit)} are needed"
     )
+    fails = ours < limit if count >= BEACON_FIXES else bdtr(round(ours * count), count, limit) < _UNLIKELY
+    if fails:
+        return Point("beacon coverage", "fail", detail + coverage_remedy(trial))
     if count >= BEACON_FIXES:
-        return Point("beacon coverage", _state(fails=ours < limit), detail)
-    return _of_few_beacons("beacon coverage", detail, fails=bdtr(round(ours * count), count, limit) < _UNLIKELY)
+        return Point("beacon coverage", "pass", detail)
+    return _of_few_beacons("beacon coverage", detail, fails=False)
 
 
 def _of_few_beacons(name: str, detail: str, *, fails: bool) -> Point:

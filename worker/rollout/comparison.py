@@ -43,6 +43,8 @@ _MORE_MISSES: Final = 0.1
 
 Coverage is the fraction of fixes whose 95 % ellipse contains the true position.
 """
+_LEAST_WIDENING: Final = 1.05
+"""Smallest factor on the sigmas that is worth naming. A smaller one would be rounded to 1."""
 _TOLERATED: Final = 0.3
 """Tolerated fraction of the canary's fixes that are gross errors.
 
@@ -172,6 +174,19 @@ def _covers_less_without_erring_less(totals: "Comparison") -> bool:
     return _covers_less(totals) and CLEARLY * totals.errors_m[0] >= totals.errors_m[1]
 
 
+def widening_advice(coverage95: float) -> str:
+    """Say how to calibrate a version that is accurate enough, but whose 95 % ellipses have only this coverage."""
+    # Gaussian errors that are k times as large as stated give the coverage 1 - 0.05^(1/k²).
+    factor = math.sqrt(_ELLIPSE_95 / (-2 * math.log1p(-coverage95))) if 0 < coverage95 < 1 else 0.0
+    change = (
+        f"multiply uncertainty/scale by about {factor:.1f}" if factor > _LEAST_WIDENING else "raise uncertainty/scale"
+    )
+    return (
+        f"It is accurate enough, but its ellipses are too small: {change} in its contract, check the "
+        "coverage with `heimdall evaluate`, and register it again"
+    )
+
+
 class _Check(NamedTuple):
     score: Callable[[Pair], float]
     stake: float  # Chosen for near-optimal e-value growth if the fixes are shifted by three times the median error.
@@ -199,7 +214,7 @@ _CHECKS: Final = (
         per_place=False,
         findings={
             "its error clearly exceeded production's": _errs_more,
-            "the ground truth was far outside this version's ellipse": _covers_less_without_erring_less,
+            "it was too far off for its own or production's ellipse": _covers_less_without_erring_less,
         },
     ),
 )
@@ -267,12 +282,14 @@ class Comparison:
 
     @property
     def totals(self) -> str:
-        """Both versions' mean error and coverage, as text for a verdict."""
+        """Both versions' mean error and coverage, as text for a verdict, with advice if only the coverage is worse."""
+        is_only_narrow = _covers_less(self) and not _errs_more(self)
+        remedy = f". {widening_advice(self.covered[0] / self.pairs)}" if is_only_narrow else ""
         canary_m, production_m = (round(total / max(self.pairs, 1), 1) for total in self.errors_m)
         return (
             f"over {self.pairs} fixes with a ground truth, its mean error is {canary_m} m (production: {production_m} "
             f"m), and its 95 % ellipse contained the ground truth {self.covered[0]} times (production: "
-            f"{self.covered[1]})"
+            f"{self.covered[1]}){remedy}"
         )
 
 
@@ -313,6 +330,7 @@ class Blunders:
         if self.capital < math.log(ODDS):
             return None
         return (
-            f"the ground truth was far outside this version's ellipse in {self.canary} of {self.pairs} fixes "
-            f"(production: {self.production})"
+            f"its error was more than twice production's, and over {math.sqrt(_BLUNDER):.1f} sigmas of its own or "
+            f"production's ellipse, in {self.canary} of {self.pairs} fixes (production's errors of so many sigmas: "
+            f"{self.production})"
         )

@@ -1,13 +1,17 @@
 """Tests of what `heimdall model judge` advises if there is too little evidence."""
 
+import re
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 
 from heimdall.wire.control import CommandReply, ServedVersion
-from tests.support.verdicts import Area, observations, trial_of
+from tests.support.verdicts import Area, observations, on_a_plane, points_of, trial_of
 from tests.unit.rollout.test_older_workers import figures
 from worker.commands.ctl.evidence import FleetFigures
+from worker.rollout.advice import Traffic, advice
+from worker.rollout.checklist import verdict_of
 
 ANYWHERE, TWO_MASTS = Area(shared=0.9), Area(2, lasting=1.0, shared=1.0)
 
@@ -43,3 +47,45 @@ def test_the_advice_fits_what_is_missing(trial, words):
 def test_a_verdict_needs_no_advice(candidate):
     """One passes, and the other fails."""
     assert advised("shadow", 0, ANYWHERE, candidate, 300) is None
+
+
+def on_beacons(count, width, *, error=0.4, production_width=1.0, **evidence):
+    """Return the points and the advice for 300 jobs. Errors and sigmas are multiples of production's error."""
+    rng = np.random.default_rng(3)
+    truths_m = rng.uniform(-18_000, 18_000, (300, 2))
+    theirs_m, ours_m = (truths_m + rng.normal(0, 100 * factor, truths_m.shape) for factor in (1, error))
+    seen = [
+        on_a_plane(truth, theirs, 100 * production_width, ours, 100 * width, is_beacon=number < count)
+        for number, (truth, theirs, ours) in enumerate(
+            zip(*np.array([truths_m, theirs_m, ours_m]).tolist(), strict=True)
+        )
+    ]
+    trial = trial_of(seen)
+    points = points_of(trial, **evidence)
+    text = advice(points, trial.figures("1", 0, 0).trial, Traffic("2", frozenset({"shadow"}), 0))
+    return {point.name: point for point in points}, text
+
+
+def test_beacons_that_the_trial_has_are_counted_instead_of_requested_again():
+    """There are enough places, but too few fixes."""
+    points, text = on_beacons(60, 0.4)
+    assert points["ellipses"].detail.endswith("100 beacon fixes from 20 places, and there are 60 from 59")
+    assert "send other labelled recordings" in text
+    assert "already has 60 beacon fixes from 59 places" in text
+
+
+def test_more_beacons_are_not_requested_if_the_coverage_is_what_lacks():
+    """Production is overconfident too, so the point on coverage passes."""
+    points, text = on_beacons(300, 0.26, production_width=0.65, expects_change=True)
+    assert points["beacon coverage"].state == "pass"
+    assert text.startswith("Neither waiting nor more beacons will help")
+    assert "uncertainty/scale" in text
+
+
+def test_better_version_with_narrow_ellipses_passes_with_the_advised_scale():
+    """A version that misses the beacons because of its larger errors gets no such advice."""
+    points, _ = on_beacons(300, 0.3)
+    factor = float(re.search(r"multiply uncertainty/scale by about (\d\.\d)", points["beacon coverage"].detail)[1])
+    assert (verdict_of(points.values()), verdict_of(on_beacons(300, 0.3 * factor)[0].values())) == ("fail", "pass")
+    worse = on_beacons(300, 1.0, error=2.0)[0]["beacon coverage"]
+    assert (worse.state, "scale" in worse.detail) == ("fail", False)

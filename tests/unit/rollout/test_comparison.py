@@ -100,11 +100,23 @@ def test_a_canary_that_is_far_off_at_a_tenth_of_the_places_is_rolled_back_within
     reasons = [world.verdict(seed, 300, is_lost_at_times=True) for seed in range(20)]
     assert None not in reasons
     assert any(
-        re.fullmatch(
-            r"the ground truth was far outside this version's ellipse in \d+ of \d+ fixes \(production: 0\)", text
-        )
-        for text in reasons
+        re.fullmatch(r".* over 4.3 sigmas .* in \d+ of \d+ fixes \(production's .*: 0\)", text) for text in reasons
     )
+
+
+def test_reason_does_not_blame_an_ellipse_that_contains_every_beacon():
+    """The canary is less accurate than production, and says so."""
+    blunders = Blunders()
+    scored = Score(5.0, 0.25, 10.0), Score(60.0, 2.25, 40.0), 36.0, (5.0, 0.0)
+    reason = next(filter(None, (blunders.observe(Pair((100.0 * place,), *scored)) for place in range(60))))
+    assert reason.startswith("its error was more than twice production's, and over 4.3 sigmas of its own or production")
+
+
+@pytest.mark.parametrize(("error", "ellipse", "is_advised"), [(0.6, 0.3, True), (3, 1, False), (1, 4, False)])
+def test_reason_names_the_scale_only_if_wider_ellipses_are_the_cure(error, ellipse, is_advised):
+    """Neither a canary with larger errors nor one with far too large ellipses is told to widen them."""
+    reason = World(200).verdict(0, 200, with_blunders=False, error=error, ellipse=ellipse)
+    assert ("uncertainty/scale" in reason) is is_advised
 
 
 def test_gross_errors_that_production_makes_as_often_are_tolerated():

@@ -1,4 +1,4 @@
-"""Run docs/tutorial-model.md as written, for a new network and for an existing one, up to a fix from each."""
+"""Run docs/tutorial-model.md as written, for each of its three networks, up to a fix."""
 
 import json
 import math
@@ -15,6 +15,7 @@ import onnx
 import pytest
 from onnx import TensorProto, helper, numpy_helper
 
+from heimdall.geo.wgs84 import wgs84_to_enu
 from heimdall.model.files import file_digest
 from tests.support.pages import ROOT, Block, Terminal, blocks
 from tests.support.station import Station
@@ -28,7 +29,8 @@ NEW_NETWORK = {
     "serve": [r"evaluate: n=450 median_m=[1-4]\d{3}\.", r"shift: +median 0\.0", "1 of 1 workers agree", "version 2"],
 }
 ALL_BLOCKS = blocks("docs/tutorial-model.md")
-BLOCKS = ALL_BLOCKS[len(NEW_NETWORK) :]
+OWN_PREPROCESSING = ["wrap", "measure", "reply"]
+BLOCKS = ALL_BLOCKS[len(NEW_NETWORK) : -len(OWN_PREPROCESSING)]
 NEEDS_TORCH = pytest.mark.skipif(
     not (find_spec("torch") and find_spec("onnxscript")), reason="PyTorch: `make torch` installs it"
 )
@@ -45,7 +47,7 @@ def test_tutorial_needs_at_most_four_commands_and_ten_model_options() -> None:
 
     Each of its code blocks must also have an expected output in `EXPECTED`.
     """
-    assert [block.name for block in ALL_BLOCKS] == [*NEW_NETWORK, *EXPECTED]
+    assert [block.name for block in ALL_BLOCKS] == [*NEW_NETWORK, *EXPECTED, *OWN_PREPROCESSING]
     typed = "".join(block.text for block in BLOCKS[1:])
     assert len(typed.replace("\\\n", " ").splitlines()) <= 4
     assert len(re.findall(r"--(?:set|preset|recording|like) ", typed)) <= 10
@@ -86,6 +88,32 @@ def test_tutorial_deploys_a_pytorch_model_to_production(own_station: Station, tm
     code, output = terminal.run(BLOCKS[0])
     assert (code, (tmp_path / "locator.onnx.data").exists()) == (0, True), output
     follow_the_page(own_station, terminal)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@NEEDS_TORCH
+@pytest.mark.long
+def test_tutorial_serves_a_network_with_its_own_preprocessing(own_station: Station, tmp_path: Path) -> None:
+    """The reply for a job that lacks a receiver is PyTorch's prediction, and the measured sigma is calibrated."""
+    terminal, steps = Terminal(own_station, tmp_path), {block.name: block for block in ALL_BLOCKS}
+
+    def run(block: Block) -> str:
+        code, output = terminal.run(block)
+        assert code == 0, (block.name, output)
+        return output
+
+    own_station.worker()
+    *_, measured = (run(steps[name]) for name in ("record", "wrap", "measure"))
+    contract = json.loads((tmp_path / "gcc.json").read_text())
+    sigma_m = contract["uncertainty"]["sigma_m"] = float(re.search(r"constant_sigma_m +([\d.]+)", measured)[1])
+    (tmp_path / "gcc.json").write_text(json.dumps(contract))
+    assert re.search(r"can serve: \d+ ok\n", run(steps["reply"]))
+    reply = json.loads(run(Block("json", False, "sh", "heimdall locate --json test/2.sigmf-meta")))
+    predicted = json.loads((tmp_path / "gcc-outputs.json").read_text())[1]["position"]
+    assert wgs84_to_enu(45.07, 7.67, *reply["position"].values()) == pytest.approx(np.multiply(predicted, 1e4), abs=0.1)
+    assert (len(reply["receivers_used"]) < 16, reply["covariance_m2"][0][0]) == (True, pytest.approx(sigma_m**2))
+    assert re.search(r"coverage95 +0\.9[45]", run(Block("served", False, "sh", "heimdall evaluate test")))
 
 
 @pytest.mark.slow

@@ -42,6 +42,12 @@ _MINOR: Final = 0.2
 """Share of the largest constant below which another is not reported. Linearising at wrong fixes can cause as much."""
 _RIDGE: Final = 1e-10
 """Relative diagonal loading. Constants that the transmitters' positions do not determine get a huge standard error."""
+_LEAST_VISIBLE: Final = 0.15
+"""Share of any combination of constants that must show in the residuals, for the constants to count as determined.
+
+The fit magnifies errors that are not constant by up to the reciprocal. Transmitters all over the network give 0.2 to
+0.3. One at rest gives less than 0.1, because only its errors move its fixes.
+"""
 _TYPICAL_QUANTILE: Final = 0.9
 """Residuals are capped at this quantile of their sizes, so that a few garbled packets do not decide."""
 
@@ -64,15 +70,18 @@ def steady_residuals(sample: Sequence[Residuals]) -> list[SteadyResidual]:
     # The paths of a sky wave differ by far more than any fault of the network.
     sample = [each for each in sample if each.prior.propagation != "sky" and each.of_all.degrees >= FEWEST_DEGREES]
     # A fix's own residuals show an error in full. But they jump about if its receiver is left out only now and then.
-    alone = _of_receivers(sample, attrgetter("residuals_ns")) or _of_receivers(sample, Residuals.least_squares_ns)
-    constants, left = _constant_offsets(sample)
+    observed = _of_receivers(sample, attrgetter("residuals_ns")) or _of_receivers(sample, Residuals.least_squares_ns)
+    alone = observed
+    constants, left, are_determined = _constant_offsets(sample)
     if len(alone) == 1 and (rest := _left_without(sample, alone[0].receiver)) is not None:
         if rest > _UNPREDICTED:  # One receiver among several may look steady by chance.
             alone = []
         elif rest < _NEARLY_NOTHING and [each.receiver for each in constants] != [alone[0].receiver]:
             return alone  # In a small area, several constants can mimic one receiver's changing error.
     are_better = left < (_UNPREDICTED if len(constants) > len(alone) else _NEARLY_NOTHING)
-    return sorted(constants if constants and are_better else alone, key=lambda each: -max(map(abs, each.values_ns)))
+    # Constants that fit show that the error is steady, even if the positions do not determine their sizes.
+    found = (constants if are_determined else observed) if constants and are_better else alone
+    return sorted(found, key=lambda each: -max(map(abs, each.values_ns)))
 
 
 def _left_without(sample: Sequence[Residuals], receiver: str) -> float | None:
@@ -83,15 +92,18 @@ def _left_without(sample: Sequence[Residuals], receiver: str) -> float | None:
     return sigma_ratio(*np.array(rest).T) / sigma_ratio(*np.array([each.of_all for each in sample]).T)
 
 
-def _constant_offsets(sample: Sequence[Residuals]) -> tuple[list[SteadyResidual], float]:
-    """Fit one constant per receiver. Return those that are certain, and the share of the residuals that is left.
+def _constant_offsets(sample: Sequence[Residuals]) -> tuple[list[SteadyResidual], float, bool]:
+    """Fit one constant per receiver.
 
     Each fix absorbs a part of such constants, and which part depends on its position. Only a joint fit shows them.
+
+    Returns:
+        The significant constants, the share of the residuals that is left, and whether the positions determine the fit.
     """
     names = np.unique([arrival.id for each in sample for arrival in each.arrivals])
     freedom = sum(each.of_all.degrees for each in sample) - len(names)
     if freedom <= len(names):
-        return [], 1.0
+        return [], 1.0, False
     cap = np.quantile([each.of_all.squares for each in sample], _TYPICAL_QUANTILE) + 1
     blocks = [
         refit_matrix(each.arrivals, each.fix)
@@ -111,7 +123,12 @@ def _constant_offsets(sample: Sequence[Residuals]) -> tuple[list[SteadyResidual]
     errors_ns = left * np.sqrt((inverse.diagonal() - 2 * inverse[middle] + inverse[middle, middle]) / freedom)
     is_certain = np.abs(offsets_ns) > np.maximum(_CERTAIN * errors_ns, _MINOR * np.abs(offsets_ns).max())
     found = zip(names[is_certain].tolist(), offsets_ns[is_certain].tolist(), strict=True)
-    return [SteadyResidual(name, (ns,), None) for name, ns in found], left / float(np.linalg.norm(residuals))
+    constants = [SteadyResidual(name, (ns,), None) for name, ns in found]
+    # Relative to what the constants would leave if the fixes absorbed nothing, the eigenvalues are squared shares.
+    # The first is 0, because a delay that all receivers have leaves no residual.
+    whole = sum((arrival.id == names) / sigma_ns(arrival) ** 2 for each in sample for arrival in each.arrivals)
+    least = np.linalg.eigvalsh(normal / np.sqrt(np.outer(whole, whole)))[1]
+    return constants, left / float(np.linalg.norm(residuals)), bool(least >= _LEAST_VISIBLE**2)
 
 
 def _of_receivers(sample: Sequence[Residuals], in_ns: Callable[[Residuals], Iterable[float]]) -> list[SteadyResidual]:

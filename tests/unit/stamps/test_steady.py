@@ -110,6 +110,18 @@ def test_constant_delays_are_reported_as_constants_of_their_full_size(late_m):
     assert "sigma_mismatch" not in warnings
 
 
+@pytest.mark.parametrize("tag_m", [(3.4, 2.3), (3.0, 4.3), (1.5, 1.2)])
+@pytest.mark.parametrize("blocked", [0, 2])
+def test_tag_at_rest_gets_no_delay_beyond_its_true_errors(tag_m, blocked):
+    """One position determines no constants, although a person who blocks a path for a while moves the fixes."""
+    rng, report = np.random.default_rng(0), heimdall.InputReport()
+    layout = Layout.of([(0, 0), (6, 0), (5.8, 5.7), (0, 5.6)], tag_m)
+    errors_m = np.outer(np.arange(60) < 30, np.arange(4) == blocked) * 1.2 + rng.normal(0, 0.03, (60, 4))
+    list(builtin().locate_many([layout.arrivals(layout.ground_m() + each, 0.33) for each in errors_m], report=report))
+    reported_ns = re.findall(r"([\d.]+) ns (?:late|early)", report.warnings["steady_error"])
+    assert max(map(float, reported_ns)) <= 3.34 * errors_m.max()
+
+
 @pytest.mark.parametrize(("noise_m", "is_warned"), [(1, False), (2.2, True)])
 def test_fix_without_the_steady_receiver_is_spared_only_if_the_others_match_their_sigma(noise_m, is_warned):
     """Otherwise that receiver does not explain the residuals, and the fix's ellipse is too small as well."""

@@ -212,9 +212,12 @@ class Loaded:
 
 
 Value = TypeVar("Value", str, int, float)
+_WRITE_AGAIN: Final = "write the file again with the right value"
 
 
-def file_or_option(where: str, field: str, own: Value | None, name: Option, given: Value | None) -> Value | None:
+def file_or_option(  # noqa: PLR0913
+    where: str, field: str, own: Value | None, name: Option, given: Value | None, *, remedy: str = _WRITE_AGAIN
+) -> Value | None:
     """Return a parameter that either the file or the user specifies, or None if neither does.
 
     Args:
@@ -223,15 +226,20 @@ def file_or_option(where: str, field: str, own: Value | None, name: Option, give
         own: the file's value.
         name: the user's option.
         given: the user's value.
+        remedy: how to correct the file's value.
 
     Raises:
         CaptureError: the two values differ.
     """
     if own is not None and given is not None and own != given:
-        raise CaptureError(
-            Message(f"{where}: {field} is {_shown(own)}, but ", name, f" says {_shown(given)}: omit ", name)
-        )
+        raise contradicted(f"{where}: {field} is {_shown(own)}", name, _shown(given), remedy)
     return given if own is None else own
+
+
+def contradicted(statement: str, name: Option, given: object, remedy: str) -> CaptureError:
+    """Return the error for an option that contradicts a file's `statement`. Either of them may be wrong."""
+    otherwise = f" only if the file is right. If its header is wrong, {remedy}"
+    return CaptureError(Message(f"{statement}, but ", name, f" says {given}: omit ", name, otherwise))
 
 
 def given_datatype(options: ReadOptions) -> str | None:
@@ -249,10 +257,12 @@ def unknown_rate(title: str) -> Message:
     return Message(f"{title}: ", UNKNOWN_RATE)
 
 
-def check_header(title: str, datatype: str, rate: float, channels: int, options: ReadOptions) -> None:
-    """Raise CaptureError if the options contradict a header's datatype, sample rate or number of channels."""
+def check_header(  # noqa: PLR0913
+    title: str, datatype: str, rate: float, channels: int, options: ReadOptions, *, remedy: str = _WRITE_AGAIN
+) -> None:
+    """Raise CaptureError if the options contradict a header. `remedy` says how to correct its sample rate."""
     file_or_option(title, "the datatype in its header", datatype, option.DATATYPE, given_datatype(options))
-    file_or_option(title, "the sample rate in its header", rate, option.RATE, options.sample_rate)
+    file_or_option(title, "the sample rate in its header", rate, option.RATE, options.sample_rate, remedy=remedy)
     file_or_option(title, "the number of IQ channels in its header", channels, option.CHANNELS, options.channels)
 
 

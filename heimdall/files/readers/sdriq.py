@@ -64,7 +64,7 @@ def open_sdriq(path: Path, options: ReadOptions) -> list[StoredCapture]:
             "bits are supported"
         )
     datatype, shift_bits = _TYPES[bits]
-    check_header(title, datatype, float(rate), 1, options)
+    check_header(title, datatype, float(rate), 1, options, remedy="set the rate with SDRangel's tool rescuesdriq")
     data = whole.part(_HEADER.size, whole.size - _HEADER.size)
     samples = Interleaved(data, datatype, 1, shift_bits=shift_bits)
     if not samples.length:

@@ -48,6 +48,10 @@ _LOOKED_AT: Final = 16_384
 _ZONE_NS: Final = 15 * 60 * 1000 * MILLISECOND_NS
 """Granularity of time-zone offsets: a quarter of an hour."""
 _XML_BYTES: Final = 16_384
+_CORRECT_RATE: Final = (
+    "correct it with `sox -r HERTZ OLD.wav NEW.wav`. That drops the file's time and frequency; to keep them, edit the "
+    "rate in a hex editor instead (32 bits at offset 12 of the chunk `fmt `)"
+)
 _WRAPS_AT_HZ: Final = 1 << 32
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -79,7 +83,7 @@ def open_wav(path: Path, options: ReadOptions) -> list[StoredCapture]:
     order = byte_order(whole, path.name)
     found = list(chunks(whole, order, path.name))
     form = _format(whole, found, order, path.name)
-    check_header(path.name, form.datatype, float(form.rate), form.channels, options)
+    check_header(path.name, form.datatype, float(form.rate), form.channels, options, remedy=_CORRECT_RATE)
     data = [chunk for chunk in found if chunk.name == b"data" and chunk.size]
     samples = _samples(whole, data, form)
     if not samples.length:

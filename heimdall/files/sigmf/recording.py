@@ -21,7 +21,14 @@ from heimdall.errors import CaptureError
 from heimdall.files.notes import Routine
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import WAVE, starts_with
-from heimdall.files.reading import ReadOptions, band_offsets, file_or_option, given_datatype, given_start_ns
+from heimdall.files.reading import (
+    ReadOptions,
+    band_offsets,
+    contradicted,
+    file_or_option,
+    given_datatype,
+    given_start_ns,
+)
 from heimdall.files.recording import StoredCapture, is_same_instant, with_notes
 from heimdall.files.samples import Bytes, FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import below, is_file, missing, sibling
@@ -41,6 +48,7 @@ _SDRANGEL_BITS: Final = 24
 ALWAYS_VERIFIED_BYTES: Final = 64 * 1024 * 1024
 """Largest file whose hash is always checked, which takes a fraction of a second. Larger files need `--verify`."""
 _CHUNK: Final = 1024 * 1024
+_EDIT: Final = f"correct that field of the {META_SUFFIX} file in a text editor"
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,9 +115,9 @@ def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = Fals
         found = _joined(found)
     info, where = found.document.global_, found.where
     datatype, assumed = normal_datatype(info.datatype, f"{where}: core:datatype")
-    file_or_option(where, "core:datatype", datatype, option.DATATYPE, given_datatype(options))
-    file_or_option(where, "core:num_channels", info.num_channels, option.CHANNELS, options.channels)
-    rate = file_or_option(where, "core:sample_rate", info.sample_rate, option.RATE, options.sample_rate)
+    file_or_option(where, "core:datatype", datatype, option.DATATYPE, given_datatype(options), remedy=_EDIT)
+    file_or_option(where, "core:num_channels", info.num_channels, option.CHANNELS, options.channels, remedy=_EDIT)
+    rate = file_or_option(where, "core:sample_rate", info.sample_rate, option.RATE, options.sample_rate, remedy=_EDIT)
     if rate is None:
         raise CaptureError(Message(f"{where}: core:sample_rate is missing: give ", option.RATE))
     if starts_with(found.data, WAVE) and not any(capture.header_bytes for capture in found.document.captures):
@@ -261,7 +269,7 @@ def _capture(
         samples=raised(samples, _with_stated_bits(options, info, samples.datatype), found.where),
         sample_rate=rate,
         center_frequency=file_or_option(
-            where, "core:frequency", capture.frequency, option.FREQUENCY, options.center_frequency
+            where, "core:frequency", capture.frequency, option.FREQUENCY, options.center_frequency, remedy=_EDIT
         ),
         start_ns=part.start_ns,
         receivers=options.receivers or receivers,
@@ -316,11 +324,7 @@ def _start_ns(where: str, capture: CaptureOnDisk, options: ReadOptions, after_s:
     field = f"{where}/core:datetime"
     own_ns = None if capture.datetime is None else read_instant(capture.datetime, field)
     if given_ns not in (None, own_ns) and own_ns is not None:
-        raise CaptureError(
-            Message(
-                f"{field} is {capture.datetime}, but ", option.TIME, f" says {options.capture_time}: omit ", option.TIME
-            )
-        )
+        raise contradicted(f"{field} is {capture.datetime}", option.TIME, options.capture_time, _EDIT)
     return given_ns if own_ns is None else own_ns
 
 

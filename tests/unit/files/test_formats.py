@@ -235,10 +235,38 @@ def test_24_bit_and_legacy_sdrangel_files_are_read(tmp_path: Path, bits: int, ti
     assert np.abs(capture.array()[0] - SAMPLES).max() < 0.01
 
 
+def test_refused_rate_comes_with_a_way_to_correct_a_wav_header(tmp_path: Path) -> None:
+    """The header may be what is wrong. The advised edit gives the right rate, and keeps the file's time."""
+    content = bytearray(riff(auxi(), fmt(), chunk(b"data", components("<i2"))))
+    (path := tmp_path / "wrong.wav").write_bytes(content)
+    with pytest.raises(CaptureError, match=r"only if the file is right.*header is wrong.*sox -r") as refusal:
+        load(path, ReadOptions(sample_rate=38e3))
+    offset = int(str(refusal.value).partition("at offset ")[2].split()[0])
+    struct.pack_into("<I", content, content.index(b"fmt ") + offset, 38_000)
+    path.write_bytes(content)
+    capture = load(path, ReadOptions(sample_rate=38e3)).capture
+    assert (capture.sample_rate, capture.capture_time) == (38e3, TIME)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        ReadOptions(sample_rate=38e3),
+        ReadOptions(datatype="ci16_le"),
+        ReadOptions(center_frequency=1e6),
+        ReadOptions(capture_time="2025-01-01T00:00:00Z"),
+    ],
+)
+def test_refused_option_comes_with_a_way_to_correct_sigmf_metadata(tmp_path: Path, options: ReadOptions) -> None:
+    """Omitting the option is not the only advice, whichever field it contradicts."""
+    with pytest.raises(CaptureError, match=r"core:\w+ is .*header is wrong, correct that field of the \.sigmf-meta"):
+        load(write_sigmf(tmp_path, "one"), options)
+
+
 def test_corrupt_sdrangel_header_is_rejected(tmp_path: Path) -> None:
     """A corrupt header, missing samples or a `--rate` that contradicts the header all raise an error."""
     path = sdriq(tmp_path)
-    with pytest.raises(CaptureError, match=r"omit ReadOptions\.sample_rate"):
+    with pytest.raises(CaptureError, match=r"omit ReadOptions\.sample_rate .*header is wrong.*rescuesdriq"):
         load(path, ReadOptions(sample_rate=2 * RATE))
     content = path.read_bytes()
     for damaged in (content[:31], b"\1" + content[1:], b""):
@@ -548,7 +576,7 @@ def test_npz_with_ambiguous_arrays_or_sample_rate_is_rejected(tmp_path: Path) ->
     with pytest.raises(CaptureError, match=r"one\.npz: its sample rate is unknown"):
         load(tmp_path / "one.npz")
     np.savez(tmp_path / "rate.npz", a=SAMPLES, fs=RATE)
-    with pytest.raises(CaptureError, match=r"omit ReadOptions\.sample_rate"):
+    with pytest.raises(CaptureError, match=r"omit ReadOptions\.sample_rate .*header is wrong, write the file again"):
         load(tmp_path / "rate.npz", ReadOptions(sample_rate=1e6))
 
 

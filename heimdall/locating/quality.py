@@ -67,6 +67,7 @@ _IMPOSSIBLE: Final = "no position could explain its time stamp"
 _CONTRADICTING: Final = "its time of arrival contradicts the others"
 _CHECK_STAMPS: Final = "Check the timestamps' unit, and the receivers' clocks and positions"
 _TENTHS_BELOW_NS: Final = 10.0
+_SECONDS_FROM_NS: Final = 1e6
 _REASONS: Final = {
     "inconsistent": "the receivers disagree",
     "poor_geometry": "poor geometry of the receivers",
@@ -393,7 +394,10 @@ class _Evidence:
         if self._recording.arrivals is not None and not all(self._heard):
             impossible = list(map(not_, self._heard))
             delays_ns = self._row[ARRIVALS][ARRIVAL_FIGURES.index("arrival_ns"), self._occupied].tolist()
-            by = ", ".join(f"{delay_ns / NANOSECONDS:+.3g} s" for delay_ns in compress(delays_ns, impossible))
+            by = ", ".join(
+                _signed_ns(ns) if abs(ns) < _SECONDS_FROM_NS else f"{ns / NANOSECONDS:+.3g} s"
+                for ns in compress(delays_ns, impossible)
+            )
             yield f"left out {self._names(impossible)}, whose timestamp differs from the others by {by}: {_IMPOSSIBLE}"
         for name, reason in clock_offsets(self._row, self._names_by_row()).items():
             yield f"left out {name}: {reason}"

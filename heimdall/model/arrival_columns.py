@@ -39,6 +39,8 @@ The offset between the two least accurate clocks exceeds this margin in 1 of 16,
 """
 _ECHO_S: Final = 30e-6
 """Margin of the lag search for multipath and for the receivers' heights."""
+ECHO_BASELINES: Final = 3.0
+"""Largest plausible detour in a small network, in longest baselines. A longer path has met too many walls."""
 _SKY_WAVE_BELOW_HZ: Final = 30e6
 """The upper edge of the HF band, below which sky-wave propagation is possible."""
 _SKY_WAVE_S: Final = 2e-3

@@ -12,7 +12,7 @@ import numpy as np
 from heimdall.geo.paths import MEAN_RADIUS_M, SPEED_IN_AIR_M_S
 from heimdall.geo.sites import separations_m, shared_sites
 from heimdall.jobs.recording import IqCapture
-from heimdall.model.arrival_columns import Columns, clock_sigma_ns
+from heimdall.model.arrival_columns import ECHO_BASELINES, Columns, clock_sigma_ns
 from heimdall.model.contract.timing import Timing
 from heimdall.model.propagation import SHORT_WAVE_HZ
 from heimdall.model.receiver_rows import Item
@@ -65,7 +65,7 @@ def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[f
     differences_m = map(abs, starmap(sub, combinations([delay / _NS_PER_M for delay in delay_ns], 2)))
     if any(map(gt, differences_m, apart_m)):
         errors_ns = list(map(math.hypot, sigma_ns, clock_ns))
-        for index in _impossible(delay_ns, errors_ns, apart_m, _detour_ns(capture)):
+        for index in _impossible(delay_ns, errors_ns, apart_m, _detour_ns(capture, max(apart_m))):
             # A huge sigma makes the timestamp harmless even for a model that does not read `arrival_heard`.
             heard[index], sigma_ns[index] = 0.0, max(apart_m) * _NS_PER_M + ECHO_NS
     for site in shared_sites(receivers):
@@ -77,11 +77,13 @@ def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[f
     return [delay_ns, sigma_ns, clock_ns, heard]
 
 
-def _detour_ns(capture: IqCapture) -> float:
+def _detour_ns(capture: IqCapture, baseline_m: float) -> float:
     """Return the largest plausible delay relative to the direct path, due to multipath or a sky wave."""
     propagation = capture.transmitter.propagation if capture.transmitter else None
     may_reflect = propagation is None and 0 < (capture.center_frequency_hz or 0) <= SHORT_WAVE_HZ[1]
-    return SKY_WAVE_NS if may_reflect or propagation == "sky" else ECHO_NS
+    if may_reflect or propagation == "sky":
+        return SKY_WAVE_NS
+    return min(ECHO_NS, ECHO_BASELINES * baseline_m * _NS_PER_M)
 
 
 def greatest_difference_ns(chord_m: float, sigma_ns: float, detour_ns: float) -> float:

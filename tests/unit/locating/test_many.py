@@ -89,6 +89,16 @@ def test_physically_impossible_timestamps_are_excluded(count, changed):
     assert all(arrival.heard for arrival in fix.arrivals)
 
 
+@pytest.mark.parametrize("late_ns", [150, 800, -150])
+def test_timestamp_that_no_echo_in_the_room_explains_is_excluded_by_name(late_ns):
+    """In a room of 8 by 6 m, no path is 45 m longer than the direct one. The warning gives the error in ns."""
+    layout = Layout.of([(0, 0), (8, 0), (8, 6), (0, 6)], (4, 3))
+    fix = builtin().request(layout.arrivals(layout.ground_m() + late_ns / NS_PER_M * (np.arange(4) == 1), 0.33))
+    assert layout.error_m(fix) < 0.1
+    assert [rx.id for rx in fix.receivers_ignored] == ["rx1"]
+    assert f"left out rx1, whose timestamp differs from the others by {late_ns:+} ns" in codes(fix)["receiver_left_out"]
+
+
 def test_job_fails_if_too_few_receivers_remain_after_excluding_an_impossible_timestamp():
     """The error identifies the receiver whose timestamp was excluded."""
     layout = Layout.random(np.random.default_rng(3), 3, 50e3)
@@ -97,9 +107,11 @@ def test_job_fails_if_too_few_receivers_remain_after_excluding_an_impossible_tim
 
 
 def test_delays_from_multipath_or_sky_wave_are_not_treated_as_impossible():
-    """A timestamp that is 20 µs late, or 2 ms late on short wave, is not excluded before solving."""
+    """A timestamp that is 20 µs late, 2 ms on short wave or 25 m in a room, is not excluded before solving."""
     layout = Layout.of([(0, 0), (2e3, 0), (0, 2e3), (2e3, 2e3)], (500, 800))
+    room = Layout.of([(0, 0), (8, 0), (8, 6), (0, 6)], (1, 1))
     for job in (
+        room.arrivals(room.ground_m() + np.array([0, 0, 25, 0]), 0.33),
         stamped(layout, {3: lambda at: at + 20_000}),
         stamped(layout, {3: lambda at: at + 2 * 10**6}, center_frequency=7e6),
     ):

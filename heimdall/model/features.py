@@ -35,7 +35,7 @@ from heimdall.support.job_errors import NonFiniteIq
 
 Tensors = dict[str, NDArray[np.generic]]
 
-FEATURES_VERSION: Final = 6
+FEATURES_VERSION: Final = 7
 """Version of the feature computation, on which cached outputs and golden vectors depend.
 
 Increment it whenever the same contract and input start to give different features.

@@ -139,7 +139,8 @@ def _blocks(capture: Capture, start_ns: int, place: Point) -> Iterator[Reference
         block = np.stack([np.roll(row, -lag) for row, lag in zip(block, drifted, strict=True)])
         cycles = _offsets(block, base)
         block *= np.exp(-2j * np.pi * np.outer(cycles, np.arange(length))).astype(np.complex64)
-        job = TimingJob(block, rate, unstated, capture.center_frequency, capture.transmitter)
+        # The alignment may have chosen any repetition of a looped signal.
+        job = TimingJob(block, rate, unstated, capture.center_frequency, capture.transmitter, may_loop=False)
         columns = measure_arrivals([job], timing)[0].columns
         heard = np.flatnonzero(columns["arrival_heard"])
         sent_ns = (lags + drifted) / rate * NANOSECONDS + columns["arrival_ns"] - delays_ns

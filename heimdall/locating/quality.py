@@ -35,6 +35,7 @@ from heimdall.locating.signal_warnings import (
     Row,
     causes_of_no_signal,
     clock_offsets,
+    refused_loops,
     signal_warnings,
 )
 from heimdall.locating.within import UNUSED, WITHIN_WARNING_FLAGS, Circle
@@ -198,6 +199,8 @@ class _Evidence:
             )
         if clock_offsets(self._row, self._names_by_row()):
             summary = "too few receivers detect the signal at the same time"
+        elif refused_loops(self._row, self._names_by_row()):
+            summary = "no delays could be measured"
         elif sum(self._heard) > 1:
             summary = f"only {heard_by} detect a common signal; it is not detected by {deaf}"
         else:

@@ -68,6 +68,7 @@ class TimingJob:
         samples: shape (R, N), in memory or in files. All rows start at the same timestamp.
         receivers: one receiver per row.
         windows: number of windows in the parent job, which share the signal search's compute budget.
+        may_loop: whether to search for a looped signal too. That needs clocks that agree to within its period.
     """
 
     samples: NDArray[np.complex64] | StreamedSamples
@@ -76,6 +77,7 @@ class TimingJob:
     center_frequency_hz: float | None = None
     transmitter: Transmitter | None = None
     windows: int = 1
+    may_loop: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +91,7 @@ class ArrivalMeasurement:
         faults: the detected recording faults, by row.
         jump: where a receiver lost samples, if one did.
         late_s: for each row with `Fault.CLOCK_OFFSET`, its delay relative to the other receivers.
+        period_s: the period of a looped signal, or 0.
     """
 
     columns: Columns
@@ -97,6 +100,7 @@ class ArrivalMeasurement:
     faults: Mapping[int, Fault] = field(default_factory=dict)
     jump: Jump | None = None
     late_s: Mapping[int, float] = field(default_factory=dict)
+    period_s: float = 0.0
 
 
 def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalMeasurement]:
@@ -163,7 +167,9 @@ def _measurement(job: TimingJob, timing: Timing, found: FoundSignal, source: str
     }
     start, stop = found.span
     signal = Signal(band_hz=found.band, start_s=start / rate, duration_s=(stop - start) / rate, source=source)
-    return ArrivalMeasurement(columns, signal, found.second_transmitter, found.faults, found.jump, found.late_s)
+    return ArrivalMeasurement(
+        columns, signal, found.second_transmitter, found.faults, found.jump, found.late_s, found.period_s
+    )
 
 
 def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str]:
@@ -182,15 +188,19 @@ def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str
 
 
 def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) -> FoundSignal:
+    max_lag_s = _max_lag_s(timing, job.receivers, job.center_frequency_hz, job.transmitter)
+    unlikely_s = max(_ECHO_S - ECHO_BASELINES * _crossing_s(job.receivers), 0.0) if timing.max_lag_s == "auto" else 0.0
     spec = SearchSpec(
         bands=bands,
-        max_lag_s=_max_lag_s(timing, job.receivers, job.center_frequency_hz, job.transmitter),
+        max_lag_s=max_lag_s,
+        likely_lag_s=max_lag_s - unlikely_s,
         max_offset_hz=_max_offset_hz(timing, job.center_frequency_hz),
         false_alarm=timing.false_alarm,
         windows=job.windows,
         centre_hz=job.center_frequency_hz or 0.0,
         may_retune=timing.max_offset_hz == "auto",
         may_fly=stated_propagation(job.transmitter) == "line_of_sight",
+        may_loop=job.may_loop,
     )
     recordings = AlignedRecordings.aligned(job.samples, job.sample_rate_hz, np.array(_time_errors_s(job.receivers)))
     try:

@@ -41,7 +41,8 @@ FAULTS: Final = "heimdall.faults"
 """Name of the (batch, 3, receiver) tensor of recording faults.
 
 Row 0 holds each receiver's `Fault` flags. If its lag jumps, row 1 holds the size of the jump in samples and row 2 its
-time in seconds. With `Fault.CLOCK_OFFSET`, row 2 holds the offset instead. Unused entries are 0.
+time in seconds. With `Fault.CLOCK_OFFSET`, row 2 holds the offset instead, and for a looped signal its period. Unused
+entries are 0.
 """
 SHRINKAGE: Final = 0.02
 """Shrinkage of the covariance matrix that the out-of-distribution check uses.
@@ -121,6 +122,8 @@ def _write_arrivals(row: Mapping[str, NDArray[np.generic]], rows: NDArray[np.int
             row[FAULTS][0, rows[index]] = fault
         for index, late_s in found.late_s.items():
             row[FAULTS][2, rows[index]] = late_s
+        if found.period_s:
+            row[FAULTS][2, rows] = found.period_s
         if found.jump:
             row[FAULTS][1:, rows[found.jump.row]] = found.jump.samples, found.jump.at_s
 

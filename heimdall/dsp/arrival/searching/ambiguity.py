@@ -297,7 +297,7 @@ def _rival_variance(profile: Floats, own: Floats, column: npt.NDArray[np.intp], 
     return variance
 
 
-def vertex(peak: Floats, neighbours: npt.NDArray[np.float32]) -> Floats:
+def vertex(peak: Floats, neighbours: npt.NDArray[np.floating]) -> Floats:
     """Return a peak's sub-sample offset, by fitting a parabola through the peak and its two neighbours."""
     before, after = neighbours
     shift: Floats = (after - before) / np.maximum(2 * (2 * peak - before - after), TINY)

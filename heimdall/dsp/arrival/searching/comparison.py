@@ -104,22 +104,26 @@ class SearchSpec:
     Attributes:
         bands: the signal's frequency bands, or None to find them.
         max_lag_s: largest difference between two arrivals, after known clock errors are removed.
+        likely_lag_s: the same with only those echoes that are plausible for the network's size.
         max_offset_hz: largest frequency offset between two receivers.
         false_alarm: probability, per receiver, that noise is mistaken for the signal.
         windows: number of time windows in the job, which share its computation budget.
         centre_hz: the radio frequency of the baseband's centre, or 0 if unknown.
         may_retune: whether to search beyond `max_offset_hz` if some receivers miss the signal.
         may_fly: whether the transmitter may be moving fast.
+        may_loop: whether to search for a looped signal if too few receivers detect another.
     """
 
     bands: tuple[Band, ...] | None
     max_lag_s: float
+    likely_lag_s: float
     max_offset_hz: float
     false_alarm: float = FALSE_ALARM
     windows: int = 1
     centre_hz: float = 0.0
     may_retune: bool = False
     may_fly: bool = False
+    may_loop: bool = False
 
 
 class Comparison:

@@ -12,6 +12,7 @@ import scipy.fft
 from heimdall.dsp.arrival.bins import Floats, tapered, tukey
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Span, around
 from heimdall.dsp.arrival.searching.ambiguity import vertex
+from heimdall.dsp.arrival.searching.levels import Levels
 from heimdall.dsp.spectra import padded_fft
 
 _FRAME: Final = (64, 8192)
@@ -31,23 +32,32 @@ in about one case of 60,000.
 """
 
 
-def tuning_offsets_hz(recordings: AlignedRecordings, span: Span, middle: int, reference: int, most_hz: float) -> Floats:
-    """Return each receiver's frequency offset from the median receiver, or 0 where no offset is detected.
+def frame_spectra(recordings: AlignedRecordings, span: Span, middle: int) -> Levels:
+    """Return the magnitude spectra of a few long frames, zero-padded twofold, of shape (receivers, frames, bins).
 
     Args:
         span: the range of samples that contains the signal.
         middle: the sample around which the signal is strongest.
-        reference: index of a receiver that probably has the signal.
     """
     length = span[1] - span[0]
     size = scipy.fft.prev_fast_len(min(max(length // 2, _FRAME[0]), _FRAME[1], length))
     frames = min(length // size, _FRAMES)
     iq = recordings.cut(*around(middle, frames * size, span)).reshape(-1, size)
+    return np.abs(padded_fft(tapered(iq, tukey(size, 1.0)), 2 * size)).reshape(len(recordings), frames, -1)
+
+
+def tuning_offsets_hz(magnitude: Levels, rate_hz: float, reference: int, most_hz: float) -> Floats:
+    """Return each receiver's frequency offset from the median receiver, or 0 where no offset is detected.
+
+    Args:
+        magnitude: the spectra from `frame_spectra`.
+        reference: index of a receiver that probably has the signal.
+    """
     # The root keeps a carrier or a spur from deciding.
-    level = np.sqrt(np.abs(padded_fft(tapered(iq, tukey(size, 1.0)), 2 * size))).reshape(len(recordings), frames, -1)
+    level, size = np.sqrt(magnitude), magnitude.shape[-1] // 2
     fine = scipy.fft.rfft(level) * (1 - np.sinc(np.arange(size + 1, dtype=np.float32) * _ENVELOPE_BINS / (2 * size)))
     match = scipy.fft.irfft((fine * fine[reference].conj()).sum(axis=1))
-    offsets_hz = scipy.fft.fftfreq(2 * size, 1 / recordings.rate_hz)
+    offsets_hz = scipy.fft.fftfreq(2 * size, 1 / rate_hz)
     rows, top = np.arange(len(match)), (match * (np.abs(offsets_hz) <= most_hz)).argmax(axis=-1)
     peak = match[rows, top]
     between = vertex(peak, match[rows, (top + np.array([[-1], [1]])) % (2 * size)])

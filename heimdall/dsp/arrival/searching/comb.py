@@ -4,6 +4,7 @@ The period shows in the magnitude of each receiver's autocorrelation, which neit
 """
 
 import math
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -21,6 +22,7 @@ MIN_SAMPLES: Final = 1024
 """Fewest samples in which a comb is looked for. A frame of half as many has two noise floors."""
 _CHUNK: Final = 256
 """Number of neighbouring bins that share a noise floor. It follows the shape of a receiver's passband."""
+_RAMP: Final = np.arange(_CHUNK, dtype=np.float32) / _CHUNK
 _TONE_SHARE: Final = 1 / 6
 """Cap on a bin's power, as a share of the scatter of all bins' sum. A DC offset or a spur then cannot hide a comb."""
 _MIN_CAP: Final = 4.0
@@ -62,14 +64,22 @@ def has_period(magnitude: Levels, rate_hz: float, bands: tuple[Band, ...] | None
     """Test cheaply whether several receivers have a comb, given their spectra from `frame_spectra`."""
     unpadded = magnitude[..., ::2]
     count, frames, size = unpadded.shape
-    power = scipy.fft.fftshift(np.square(unpadded).sum(axis=1), axes=-1)
+    power = np.square(unpadded).sum(axis=1)
     height = _autocorrelation(_excess(power, _floor(power), _inside(size, rate_hz, bands), frames), size)
-    height /= _HANN_NOISE + np.cos(np.arange(len(height), dtype=np.float32) * (2 * np.pi / size))
-    width = (len(height) - int(_FIRST_LAG * size)) // _LAG_RANGES
-    ranges = height[-_LAG_RANGES * width :].reshape(_LAG_RANGES, width)
-    # For noise, a height is nearly a sum of count - 1 exponential variables, which has a gamma distribution.
-    limit, median = scipy.special.gammainccinv(count - 1, [_FALSE_ALARM / ranges.size, 0.5])
-    return bool((ranges.max(axis=1) > limit / median * quantile(ranges, 0.5)).any())
+    variance, limit = _noise(count, size)
+    ranges = (height[-len(variance) :] / variance).reshape(_LAG_RANGES, -1)
+    ranges.sort()
+    return bool((ranges[:, -1] > limit * ranges[:, ranges.shape[1] // 2]).any())
+
+
+@lru_cache(maxsize=8)
+def _noise(count: int, size: int) -> tuple[Levels, float]:
+    """Return how the height of noise varies over the lags that `has_period` tests, and its threshold in medians."""
+    lags = np.arange(int(_FIRST_LAG * size), size // 2 + 1, dtype=np.float32)
+    lags = lags[len(lags) % _LAG_RANGES :]
+    # A height is nearly a sum of count - 1 exponential variables, which has a gamma distribution.
+    limit, median = scipy.special.gammainccinv(count - 1, [_FALSE_ALARM / len(lags), 0.5])
+    return _HANN_NOISE + np.cos(lags * (2 * np.pi / size)), float(limit / median)
 
 
 def find_comb(iq: Samples, rate_hz: float, bands: tuple[Band, ...] | None) -> Comb:
@@ -77,7 +87,7 @@ def find_comb(iq: Samples, rate_hz: float, bands: tuple[Band, ...] | None) -> Co
     size = iq.shape[1]
     iq = tapered(iq, tukey(size, 1.0) / np.float32(size))
     power = scipy.fft.fftshift(np.square(np.abs(scipy.fft.fft(iq))), axes=-1)
-    floor, inside = _floor(power), _inside(size, rate_hz, bands)
+    floor, inside = _floor(power), scipy.fft.fftshift(_inside(size, rate_hz, bands))
     period = _period(_autocorrelation(_excess(power, floor, inside, 1), 2 * size).astype(np.float64)) / 2
     spacing, most = size / period, int(period / 2) - 1
     # Each row of `combs` is one shift of the comb, in bins from 0 Hz. A receiver gets the one with the most power.
@@ -92,11 +102,12 @@ def find_comb(iq: Samples, rate_hz: float, bands: tuple[Band, ...] | None) -> Co
     return Comb(period / rate_hz, bins * (rate_hz / size), lines, np.take_along_axis(floor, nearest, axis=1))
 
 
+@lru_cache(maxsize=8)
 def _inside(size: int, rate_hz: float, bands: tuple[Band, ...] | None) -> Levels:
-    """Return 1 for each bin within the bands, and 0 for the others, by ascending frequency."""
+    """Return 1 for each bin within the bands, and 0 for the others, in the order of a DFT."""
     if bands is None:
         return np.ones(size, np.float32)
-    bin_hz = (np.arange(size) - size // 2) * (rate_hz / size)
+    bin_hz = scipy.fft.fftfreq(size, 1 / rate_hz)
     return np.asarray(np.any([(low <= bin_hz) & (bin_hz <= high) for low, high in bands], axis=0), np.float32)
 
 
@@ -106,16 +117,18 @@ def _floor(power: Levels) -> Levels:
     medians = quantile(power[:, : size - size % _CHUNK : _FLOOR_STEP].reshape(count, size // _CHUNK, -1), 0.5)
     roots = np.sqrt(medians.take(np.arange(-1, size // _CHUNK + 2), axis=1, mode="clip") + np.float32(TINY))
     edges = (roots[:, :-1] * roots[:, 1:])[..., None]
-    floor: Levels = edges[:, :-1] + np.diff(edges, axis=1) * (np.arange(_CHUNK, dtype=np.float32) / _CHUNK)
+    floor: Levels = (edges[:, 1:] - edges[:, :-1]) * _RAMP
+    floor += edges[:, :-1]
     return floor.reshape(count, -1)[:, :size]
 
 
 def _excess(power: Levels, floor: Levels, inside: Levels, frames: int) -> Levels:
     """Whiten and cap power spectra that are sums over `frames` frames, and subtract their mean within the bands."""
-    cap = max(_TONE_SHARE * math.sqrt(inside.sum() / frames), _MIN_CAP)
-    level: Levels = np.minimum(power, cap * floor)
+    bins = max(float(inside.sum()), 1.0)
+    level: Levels = floor * max(_TONE_SHARE * math.sqrt(bins / frames), _MIN_CAP)
+    np.minimum(level, power, out=level)
     level /= floor
-    level -= (level @ inside)[:, None] / max(inside.sum(), 1)
+    level -= (level @ inside)[:, None] / bins
     level *= inside
     return level
 

@@ -67,15 +67,6 @@ def test_snapshot_keeps_its_format_for_workers_that_share_the_folder(file):
     assert LastView(file).at("two").passed_over == ("a mark",)
 
 
-def test_snapshot_of_an_earlier_release_serves_only_in_an_outage(file):
-    """It knows the pause, but not the marks that are passed over."""
-    document = json.loads(file.read_text())
-    del document["passed_over"]
-    file.write_text(json.dumps(document))
-    assert LastView(file).latest() == VIEW
-    assert LastView(file).at("one") is None
-
-
 def test_snapshot_without_a_fingerprint_is_saved_for_an_outage(tmp_path):
     """A registry in PostgreSQL has no fingerprint, but its pause must outlast a restart all the same."""
     LastView(tmp_path / "registry.json").keep(None, VIEW)

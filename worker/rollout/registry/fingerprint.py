@@ -222,8 +222,7 @@ class LastView:
             fields = document["view"] | {"passed_over": tuple(document.get("passed_over", ()))}
             view = parse_view(fields)
             if asdict(view) == fields:  # Another release may not have read all fields.
-                # A snapshot of 0.9.0 or earlier still serves in an outage, but must not pass for current.
-                self._fingerprint, self._view = document["stamp"] if "passed_over" in document else None, view
+                self._fingerprint, self._view = document["stamp"], view
                 self._lacks_metrics = bool(document.get("lacks_metrics"))  # Up to 0.6.0, a snapshot always had them.
 
 

@@ -79,6 +79,9 @@ class _FakeWorker:
     async def drain(self, *, fleet: bool) -> str:
         return self._note("drain")
 
+    async def size_limit_exceeded_by(self, _size_bytes: int) -> None:
+        """Report that the broker takes a reply of any size."""
+
     async def deliver(self, publications: list[Publication], confirms: list[Confirm | None]) -> None:
         self.published += publications
         confirms[:] = [Confirm.ACCEPTED] * len(publications)

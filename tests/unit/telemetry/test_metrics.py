@@ -9,6 +9,7 @@ from worker.telemetry.metrics import Metrics
 
 CLOSED_LABELS = {
     "cause",
+    "message",
     "publisher",
     "outcome",
     "version",

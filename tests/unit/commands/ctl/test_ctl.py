@@ -210,6 +210,24 @@ def test_rollback_picks_the_most_recently_served_healthy_version(rollouts: Rollo
     assert rollouts.rollback_choice("3").version == "1", "what most workers serve yet has failed"
 
 
+def test_rollback_skips_a_version_that_was_taken_back_in_mlflow(rollouts: Rollouts) -> None:
+    """Workers record it as served, but moving the alias back is how a user of MLflow rejects a version."""
+
+    def move_alias(*versions):
+        for version in versions:
+            rollouts._client().set_registered_model_alias("heimdall", "production", version)
+            rollouts.note_served(version)
+
+    move_alias("1", "3", "1")
+    with pytest.raises(ModelRejected, match="name the version to return to"):
+        rollouts.rollback_choice("1")
+    promote(rollouts, "2", "1")
+    move_alias("2", "3", "2")
+    assert rollouts.rollback_choice("2").version == "1"
+    move_alias("3")
+    assert rollouts.rollback_choice("3").version == "2"
+
+
 def test_rollback_works_in_old_registries_that_have_no_version_history(rollouts: Rollouts) -> None:
     """If the registry has no record of served versions, rollback uses the `heimdall.previous` tag."""
     rollouts._client().set_registered_model_alias("heimdall", "production", "2")

@@ -27,8 +27,10 @@ log = structlog.get_logger(__name__)
 PATIENCE_S: Final = 15.0
 """Seconds of refusals after which letters are given up. An election takes less, and so does restoring a binding."""
 _PAUSE_S: Final = 0.5
-_HELD_SHARE: Final = 4
-"""At most this fraction of the prefetch count waits for its letters, so that a flood of bad jobs stops no others."""
+_CALM_S: Final = 3.0
+"""Seconds without a refusal after which a queue that took a letter has recovered. A full one takes one now and then."""
+_HELD_SHARE: Final = 0.75
+"""At most this share of the prefetch count waits for its letters, so that a flood of bad jobs stops no others."""
 _MAX_ACKNOWLEDGED_BYTES: Final = 64 << 20
 """Limit on the waiting letters whose jobs had to be acknowledged for that reason. They exist only in memory."""
 _REFUSING: Final = (
@@ -66,7 +68,7 @@ class DeadLetterSender:
         self._waiting: deque[DeadLetter] = deque()
         self._retrying: asyncio.Task[None] | None = None
         self._session: AmqpSession | None = None
-        self._refusing_since = self._refused_at = -math.inf
+        self._refusing_since = self._refusing_until = -math.inf
 
     def use(self, session: AmqpSession) -> None:
         """Offer the waiting letters on this new session."""
@@ -96,7 +98,8 @@ class DeadLetterSender:
         for letter in letters:
             held = sum(waiting.is_held for waiting in self._waiting)
             in_memory = sum(len(each.job.body) for each in (*self._waiting, letter) if not each.is_held)
-            letter.is_held = held < letter.session.prefetch_in_use // _HELD_SHARE or in_memory > _MAX_ACKNOWLEDGED_BYTES
+            has_slot = held < int(_HELD_SHARE * letter.session.prefetch_in_use)
+            letter.is_held = has_slot or in_memory > _MAX_ACKNOWLEDGED_BYTES
             self._waiting.append(letter)
         if self._waiting and (self._retrying is None or self._retrying.done()):
             self._retrying = asyncio.create_task(self._retry_waiting())
@@ -122,10 +125,11 @@ class DeadLetterSender:
             if letter.is_held and letter.session.lost.is_set():  # Its job is delivered again, and gets a new letter.
                 self._waiting.popleft()
                 continue
-            if time.monotonic() - self._refusing_since >= PATIENCE_S > time.monotonic() - self._refused_at:
-                self._give_up(letter, _REFUSING)
-            elif await self._is_accepted(letter):
+            confirm = await self._offer(letter)
+            if confirm is Confirm.ACCEPTED:
                 self._keep(letter)
+            elif confirm is Confirm.REFUSED and self._note_refusal() >= PATIENCE_S:
+                self._give_up(letter, _REFUSING)
             else:
                 await asyncio.sleep(_PAUSE_S)
                 continue
@@ -133,25 +137,25 @@ class DeadLetterSender:
             if letter.is_held:
                 letter.session.ack([letter.job])
 
-    async def _is_accepted(self, letter: DeadLetter) -> bool:
+    async def _offer(self, letter: DeadLetter) -> Confirm | None:
+        """Publish a letter again. Return None during an outage of the broker, which is no refusal."""
         session = self._session or letter.session
-        if not session.lost.is_set():  # An outage of the broker is no refusal.
+        if not session.lost.is_set():
             with suppress(Unavailable):
-                if await session.publish_on_new_channel(letter.publication):
-                    return True
-                self._note_refusal()
-        return False
+                is_accepted = await session.publish_on_new_channel(letter.publication)
+                return Confirm.ACCEPTED if is_accepted else Confirm.REFUSED
+        return None
 
     def _note_refusal(self) -> float:
         """Record a refusal, and return for how long the queue has been refusing. A long pause begins a new count."""
         now = time.monotonic()
-        if now - self._refused_at > PATIENCE_S:
+        if now > self._refusing_until:
             self._refusing_since = now
-        self._refused_at = now
+        self._refusing_until = now + PATIENCE_S
         return now - self._refusing_since
 
     def _keep(self, letter: DeadLetter) -> None:
-        self._refused_at = -math.inf
+        self._refusing_until = min(self._refusing_until, time.monotonic() + _CALM_S)
         letter.on_kept()
 
     def _give_up(self, letter: DeadLetter, reason: str) -> None:

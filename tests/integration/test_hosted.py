@@ -3,6 +3,7 @@
 import asyncio
 import json
 from dataclasses import replace
+from itertools import count
 
 import aio_pika
 import pytest
@@ -20,6 +21,7 @@ from tests.support.waiting import until
 from worker.amqp import dead_letters, spare_channels
 from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY
 from worker.commands.doctor.host import older
+from worker.commands.doctor.limits import judge_policy
 from worker.stack import rabbitmq
 from worker.stack.rabbit_node import Programs, scripts
 
@@ -89,7 +91,7 @@ async def test_letters_wait_for_a_queue_that_refuses_briefly_and_stop_no_other_j
         for number in range(12):
             assert (await jobs.locate(b"odd", job_id=f"bad-{number}")).code == "malformed_iq"
         assert (await jobs.locate(tone(1))).code is None
-        await until(lambda: worker.service._broker.held == 2, "a quarter of the prefetch to wait for its letters")
+        await until(lambda: worker.service._broker.held == 6, "most of the prefetch to wait for its letters")
         kept = set()
 
         async def keep(letter):
@@ -118,6 +120,39 @@ async def test_letter_is_given_up_if_the_queue_goes_on_refusing(own_station, job
             return "it sets overflow to reject-publish" in found
 
         await until(names_policy)
+
+
+@pytest.mark.usefixtures("_rejecting")
+async def test_queue_that_takes_a_letter_now_and_then_counts_as_refusing(own_station, jobs, monkeypatch):
+    """Otherwise, letters would pile up in the worker without any report."""
+    monkeypatch.setattr(dead_letters, "PATIENCE_S", 2.0)
+    async with running_service(own_station) as worker:
+        await fill_dead_queue(jobs)
+        dead, numbers = await jobs.channel.get_queue(DEAD), count()
+
+        async def is_reported_although_letters_leave():
+            await dead.get(no_ack=True, fail=False)
+            for _ in range(3):
+                await jobs.locate(b"odd", job_id=f"bad-{next(numbers)}")
+            return worker.logged("dead_letter.not_kept")
+
+        await until(is_reported_although_letters_leave)
+        assert await worker.metric("heimdall_dead_letters_total") > 0
+
+
+@pytest.mark.parametrize(
+    ("policy", "effects"),
+    [
+        ({"max-length": 8_000_000, "delivery-limit": -1}, []),
+        ({"delivery-limit": 2}, ["letters are deleted after `heimdall dead` has read them 2 times"]),
+        ({"message-ttl": 60_000, "expires": 600_000}, ["deleted after 60 s", "deleted after 600 s without use"]),
+    ],
+)
+def test_doctor_names_each_policy_that_deletes_letters(policy, effects):
+    """Such policies win against the queue's own arguments."""
+    findings = list(judge_policy({"effective_policy_definition": policy}))
+    assert len(findings) == len(effects)
+    assert all(effect in str(finding) for finding, effect in zip(findings, effects, strict=True))
 
 
 async def test_outcome_above_the_size_limit_is_stored_and_answered_with_too_large(own_station, strict_amqp_url):

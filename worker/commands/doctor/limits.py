@@ -1,7 +1,7 @@
 """Check the limits and policies that a broker's provider may have chosen."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -19,6 +19,12 @@ from worker.errors import Unavailable
 _BROKER: Final = Part("RabbitMQ")
 _SIZE: Final = "message size"
 _CONSUMERS: Final = "consumers per channel"
+_DELETING: Final = {
+    "delivery-limit": ("letters are deleted after `heimdall dead` has read them {:g} times", 1),
+    "message-ttl": ("letters are deleted after {:g} s", 1000),
+    "expires": ("the queue and its letters are deleted after {:g} s without use", 1000),
+}
+"""The keys of a policy that delete letters. Each has its effect, and the divisor that gives that text's unit."""
 
 
 async def examine_limits(url: str, settings: Settings) -> Findings:
@@ -31,16 +37,19 @@ async def examine_limits(url: str, settings: Settings) -> Findings:
     yield await _on_own_connection(_CONSUMERS, url, partial(_consumers, len(tiers(settings.prefetch_count))))
 
 
-def judge_overflow(dead_queue: Mapping[str, Any]) -> Finding | None:
-    """Return a note if the management API's record of the dead-letter queue shows a policy that makes it refuse."""
-    overflow = (dead_queue.get("effective_policy_definition") or {}).get("overflow", "")
-    if not overflow.startswith("reject-publish"):
-        return None
-    return _BROKER.note(
-        f"policy of {DEAD}",
-        f"it sets overflow to {overflow}, so when the queue is full, new dead letters are not kept",
-        f"empty {DEAD} in time, or give it a policy of higher priority with the overflow drop-head",
-    )
+def judge_policy(dead_queue: Mapping[str, Any]) -> Iterator[Finding]:
+    """Yield a note for each setting of a policy that loses dead letters, given the management API's queue record."""
+    policy, what = dead_queue.get("effective_policy_definition") or {}, f"policy of {DEAD}"
+    if (overflow := policy.get("overflow", "")).startswith("reject-publish"):
+        yield _BROKER.note(
+            what,
+            f"it sets overflow to {overflow}, so when the queue is full, new dead letters are not kept",
+            f"empty {DEAD} in time, or give it a policy of higher priority with the overflow drop-head",
+        )
+    for key, (effect, divisor) in _DELETING.items():
+        if (value := policy.get(key, -1)) >= 0:  # A delivery limit of -1 means none.
+            cure = f"give {DEAD} a policy of higher priority without {key}"
+            yield _BROKER.note(what, f"it sets {key}, so {effect.format(value / divisor)}", cure)
 
 
 async def _on_own_connection(what: str, url: str, check: Callable[[StreamConnection], Awaitable[Finding]]) -> Finding:

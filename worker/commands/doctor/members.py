@@ -12,7 +12,7 @@ from heimdall.wire.job import UNROUTED
 from heimdall.wire.urls import parse_url, split_urls
 from worker.amqp import management
 from worker.amqp.topology import DEAD
-from worker.commands.doctor.limits import judge_overflow
+from worker.commands.doctor.limits import judge_policy
 
 _BROKER: Final = Part("RabbitMQ")
 _ALL: Final = "members of the queues"
@@ -50,8 +50,8 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
                     yield _BROKER.skipped(f"members of {name}", "the queue does not exist")
                 else:
                     yield judge_members(queue, max(len(nodes), len(urls)))
-                    if name == DEAD and (overflow := judge_overflow(queue)):
-                        yield overflow
+                    for finding in judge_policy(queue) if name == DEAD else ():
+                        yield finding
             if slow := judge_tick_time(nodes):
                 yield slow
     except (aiohttp.ClientError, TimeoutError) as error:

@@ -15,6 +15,7 @@ from heimdall.demo import TORINO_MODEL
 from tests.support.own_servers import given_by_url
 from tests.support.up import heimdall_up, terminal
 from tests.support.waiting import wait_until
+from worker.rollout.registry.client import Registry
 from worker.stack import store
 from worker.stack.kept.folder import open_folder
 from worker.stack.service import read_page
@@ -131,6 +132,19 @@ def test_up_command_recovers_from_paused_workers_a_power_cut_and_server_crashes(
         wait_until(lambda: up.log.read_text().count("is running again") == 2, "both restarts", timeout=600)
         assert heimdall(folder, "result", "kept").returncode == 0
         assert heimdall(folder, "locate", SCENE, "--timeout", "300").returncode == 0
+
+
+def test_up_command_names_the_version_that_serves_if_production_cannot_be_loaded(tmp_path):
+    """A version that was added with MLflow alone has no digest, so the worker falls back."""
+    with heimdall_up(tmp_path, "--model", str(TORINO_MODEL)) as up:
+        uri = re.search(r"HEIMDALL_MLFLOW_TRACKING_URI=(\S+)", up.log.read_text())[1]
+    client = Registry(uri, "heimdall")._client()
+    client.create_model_version("heimdall", client.get_model_version("heimdall", "1").source)
+    client.set_registered_model_alias("heimdall", "production", "2")
+    with heimdall_up(tmp_path) as up:
+        said = " ".join(up.log.read_text().split())
+    assert "version 2 is in production, but the worker could not load it" in said
+    assert "running, with version 1 " in said
 
 
 def test_demo_locates_every_job_through_a_broker(tmp_path):

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -28,7 +29,7 @@ from worker.stack.broker import rabbitmq
 from worker.stack.errors import AlreadyRunning, LocalStackError
 from worker.stack.kept.folder import open_folder, write_private
 from worker.stack.server import Home, Server
-from worker.stack.service import WORKER, ServiceProcess
+from worker.stack.service import WORKER, ServiceProcess, read_page
 from worker.stack.source import Source
 from worker.stack.stack import MODEL_NAME, Stack, contract_file
 from worker.stack.store import redis
@@ -51,7 +52,7 @@ class Installation:
 
     Attributes:
         services: the processes, keyed by `worker`, `gateway` and `map`.
-        version: the model version that was in production at start-up.
+        version: the model version that served at start-up.
         tell: called with messages for the user.
     """
 
@@ -146,7 +147,8 @@ def running(
             version = serve_model(registry, model, data, say)
             paused_by = registry.view().paused
         say("starting the worker, the gateway and the map …")
-        installation = Installation(stack, _start_services(stack, folder / "logs", ports, exits), version, say)
+        services = _start_services(stack, folder / "logs", ports, exits)
+        installation = Installation(stack, services, _serving_version(services["worker"], version, say), say)
         _write_state(folder, installation)
         if paused_by is not None:
             say(f"note: the workers are paused ({paused_by}); jobs wait until you run `heimdall ctl resume`")
@@ -251,6 +253,15 @@ def _start_services(stack: Stack, logs: Path, ports: Mapping[str, int], exits: E
     gateway.wait_ready()
     live_map.wait_ready(path="/")
     return {"worker": worker, "gateway": gateway, "map": live_map}
+
+
+def _serving_version(worker: ServiceProcess, production: str, say: Callable[[str], object]) -> str:
+    """Return the version that the worker serves, with a note if it had to fall back from `production`."""
+    status, page = read_page(f"{worker.http_url}/model/info")
+    version = str(json.loads(page)["model"]["version"]) if status == HTTPStatus.OK else production
+    if version != production:
+        say(f"note: version {production} is in production, but the worker could not load it; {worker.log} says why")
+    return version
 
 
 def _processes() -> int:

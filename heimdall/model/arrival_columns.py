@@ -206,7 +206,10 @@ def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) ->
     try:
         return find_signal(recordings, spec)
     except OverflowError as error:
-        raise NonFiniteIq("the power of the samples overflows: they lie far beyond full scale (±1)") from error
+        raise NonFiniteIq(
+            "the power of the samples overflows: they lie far beyond full scale (±1). Check that the datatype is "
+            "right, and that no file header, such as that of .npy, comes before the samples"
+        ) from error
 
 
 def _in_parts(job: TimingJob, spec: ArrivalSpec) -> FoundSignal:

@@ -4,6 +4,7 @@ The line is fitted to the last runs, as the executor has timed them. Medians kee
 moving it, and whatever else misleads it is soon forgotten. This module does no I/O, and reads no clock.
 """
 
+import math
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import islice
@@ -74,6 +75,16 @@ class CostModel:
     def jobs_within(self, seconds: float) -> int:
         """Return the size of the largest batch that takes no longer."""
         return int(round(seconds / self._each_s - self._fixed_jobs, 6))  # Or three lone jobs might count as two.
+
+    def jobs_keeping(self, share: float, of_jobs: int) -> int:
+        """Return the size of the smallest batch that keeps this share of the throughput of a batch of `of_jobs`."""
+        efficiency = share * of_jobs / (self._fixed_jobs + of_jobs)
+        return math.ceil(self._fixed_jobs * efficiency / (1 - efficiency))
+
+    @property
+    def fixed_s(self) -> float:
+        """The time that a batch takes whatever its size."""
+        return self._each_s * self._fixed_jobs
 
     @property
     def is_guess(self) -> bool:

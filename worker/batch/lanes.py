@@ -9,7 +9,8 @@ so their lane aims at goodput, the rate of answers that arrive in time:
 3. The work in flight is limited by time, because a job cannot overtake work that has started.
 
 With a batching window, a lane waits for the window to close before it applies its rules. It then keeps the window's
-jobs together, unless that would make one late, or callers queue behind a backlog.
+jobs together, unless that would make one late, or callers queue behind a backlog. Normal jobs may ride along in an
+urgent batch as *guests*, so that both kinds share one ONNX run.
 
 This module does no I/O, and reads no clock. All times are seconds on one monotonic clock.
 """
@@ -18,7 +19,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import chain, zip_longest
+from itertools import chain, islice, zip_longest
 from operator import attrgetter
 from statistics import median_low
 from typing import Final, Generic, TypeVar
@@ -38,6 +39,14 @@ _SLICE_LONE_JOBS: Final = 3
 
 A model with a high fixed cost per run, as on a GPU, then keeps about four fifths of its throughput at worst.
 """
+_WINDOW_THROUGHPUT: Final = 0.95
+"""Share of full batches' throughput that short ones must keep if there is a window, which is set to gain throughput."""
+_BURST_S: Final = 0.25
+"""Jobs that arrive within this time are one burst and no backlog, even if the window is shorter."""
+_BACKLOG_MEMORY_S: Final = 60.0
+"""Seconds after a backlog of callers during which batches stay short, because it is likely to come back."""
+_WINDOW_MARGIN_S: Final = 0.1
+"""A window closes so long before the last moment at which its jobs could start in time. Estimates and timers err."""
 _FIRST_SIZE: Final = 8
 """Size of a slow model's first batch of several jobs. Its time shows whether larger ones are worth it."""
 _GROWING_S: Final = 0.1
@@ -99,7 +108,7 @@ class Batch(Generic[Item]):
 
     @property
     def is_urgent(self) -> bool:
-        """Whether it is of the urgent lane, and must not queue behind the others' work."""
+        """Whether it is of the urgent lane, and must not queue behind the others' work. It may have normal guests."""
         return isinstance(self.lane, UrgentLane)
 
     @property
@@ -163,9 +172,14 @@ class Lane(Generic[Item]):
         return self.in_features is None and len(self.running) < self.policy.max_in_flight
 
     @property
+    def computing(self) -> list[Batch[Item]]:
+        """The running batches that have jobs left to compute."""
+        return [batch for batch in self.running if batch.work]
+
+    @property
     def in_flight_s(self) -> float:
         """The time that the running batches are expected to compute."""
-        return sum(self.cost.seconds(batch.work) for batch in self.running if batch.work)
+        return sum(self.cost.seconds(batch.work) for batch in self.computing)
 
     def start(self, tickets: Sequence[Ticket[Item]], now: float) -> Batch[Item]:
         """Record that these jobs start as a batch."""
@@ -203,6 +217,12 @@ class NormalLane(Lane[Item]):
     def __iter__(self) -> Iterator[Ticket[Item]]:
         return iter(self.waiting)
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether a full batch waits or is being computed."""
+        sizes = [len(self.waiting), *(len(batch.tickets) for batch in self.computing)]
+        return max(sizes) >= self.policy.max_batch_size
+
     def put(self, ticket: Ticket[Item]) -> None:
         """Add a waiting job."""
         self.waiting.append(ticket)
@@ -213,15 +233,13 @@ class NormalLane(Lane[Item]):
 
     def due_in(self, now: float) -> float | None:
         """Return the seconds until the next batch is due, or None if that depends on something other than time."""
-        return self.window_left_s(now) if self.waiting and self.is_free else None
-
-    def window_left_s(self, now: float) -> float:
-        """Return for how long the waiting jobs still wait for others. It is 0 if no window is open."""
-        return self.policy.window_left_s(len(self.waiting), self.waiting[0].arrival, now) if self.waiting else 0.0
+        if not self.waiting or not self.is_free:
+            return None
+        return self.policy.window_left_s(len(self.waiting), self.waiting[0].arrival, now)
 
     def cut(self, now: float) -> list[Ticket[Item]]:
         """Remove and return the jobs of the next batch, or none if no batch is due."""
-        if self.due_in(now) != 0.0:
+        if (due_in_s := self.due_in(now)) is None or due_in_s > 0:
             return []
         are_callers_near = now < self.urgent_at + _CALLERS_NEAR_S
         most = self.policy.short_size(self.cost.jobs_within) if are_callers_near and self.policy.eager else None
@@ -234,7 +252,7 @@ class UrgentLane(Lane[Item]):
 
     Attributes:
         queues: each caller's jobs in order of arrival. The caller whose turn is next comes first.
-        backlog_at: when a job last waited behind more than a full batch of jobs from before its window.
+        backlog_at: when a job last waited behind more than a full batch of urgent jobs from before its window.
     """
 
     queues: dict[Hashable, list[Ticket[Item]]] = field(default_factory=dict)
@@ -256,71 +274,86 @@ class UrgentLane(Lane[Item]):
         """Remove all other waiting jobs."""
         self.queues = {name: kept for name, queue in self.queues.items() if (kept := list(filter(is_kept, queue)))}
 
-    def due_in(self, now: float) -> float | None:
+    def due_in(self, now: float, guests: Sequence[Ticket[Item]] = ()) -> float | None:
         """Return the seconds until the window closes or expired jobs are due, or None if no timer is needed."""
         if not self.queues or not self.is_free:
             return None
-        if window_left_s := self.window_left_s(now):
+        if window_left_s := self._window_left_s(now, guests):
             return window_left_s
         first_deadline = min(map(_DEADLINE, self))
         return None if first_deadline == math.inf else max(_GATHER_S, first_deadline + _GRACE_S - now)
 
-    def window_left_s(self, now: float) -> float:
-        """Return for how long the waiting jobs still wait for others. It is 0 if no window is open."""
-        if self.policy.eager or not self.queues:
-            return 0.0
-        first_arrival = min(queue[0].arrival for queue in self.queues.values())
-        return self.policy.window_left_s(self.jobs_waiting, first_arrival, now)
+    def cut(self, now: float, guests: Sequence[Ticket[Item]] = ()) -> list[Ticket[Item]]:
+        """Remove and return the jobs of the next batch, or none if no batch should start yet.
 
-    def cut(self, now: float) -> list[Ticket[Item]]:
-        """Remove and return the jobs of the next batch, or none if no batch should start yet."""
-        if not self.queues or not self.is_free or self.window_left_s(now):
+        The batch may also have some of the `guests`. The caller must remove those from their own lane.
+        """
+        if not self.queues or not self.is_free or self._window_left_s(now, guests):
             return []
         expired = [ticket for ticket in self if ticket.deadline + _GRACE_S < now]
-        chosen = self._choose(now)
+        size = self._next_size(now)
+        chosen = self._choose(size, now) if size else []
         if not chosen and all(now < ticket.deadline + _GRACE_S + _GATHER_S for ticket in expired):
             return []
+        riding = self._forecast(now).fitting(guests, beside=chosen, size=size) if guests and chosen else []
         # Expired jobs need no computation. They fill the room that the others leave.
-        tickets = self.policy.cut(deque(chosen + expired), _SIZE)
+        tickets = self.policy.cut(deque(chosen + riding + expired), _SIZE)
         taken = set(tickets)
-        for ticket in filter(taken.__contains__, chosen):  # The caller has had a turn.
-            self.queues[_queue_of(ticket)] = self.queues.pop(_queue_of(ticket))
+        for ticket in filter(taken.__contains__, chosen):
+            self._end_turn(_queue_of(ticket))
         self.keep(lambda ticket: ticket not in taken)
         return tickets
 
-    def _may_split_window(self, now: float) -> bool:
-        """Return whether batches may be cut short for speed. With a window, only a backlog justifies that."""
-        if self.policy.eager:
-            return True
-        # A burst is no backlog, even if it takes a little longer than the window to arrive.
-        before = max(ticket.arrival for ticket in self) - max(self.policy.max_wait, _SLICE_S)
-        held = chain(self, *(batch.tickets for batch in self.running if batch.work))
-        if sum(ticket.arrival < before for ticket in held) > self.policy.max_batch_size:
-            self.backlog_at = now
-        return now < self.backlog_at + _CALLERS_NEAR_S
+    def _end_turn(self, name: Hashable) -> None:
+        """Move a caller's queue to the back."""
+        self.queues[name] = self.queues.pop(name)
 
-    def _next_size(self, computing: Sequence[int], in_flight_s: float, now: float) -> int:
-        """Return how many jobs the next batch may have, given the sizes of those that compute. 0 if it should wait."""
-        cost, size = self.cost, self.policy.max_batch_size
+    def _window_left_s(self, now: float, guests: Sequence[Ticket[Item]]) -> float:
+        """Return for how long the waiting jobs still wait for others. A deadline can close the window early."""
+        if self.policy.eager:
+            return 0.0
+        jobs = self.jobs_waiting + len(guests)
+        first_arrival = min(queue[0].arrival for queue in (*self.queues.values(), guests) if queue)
+        if not (left_s := self.policy.window_left_s(jobs, first_arrival, now)):
+            return 0.0
+        last_start = min(map(_DEADLINE, self)) - _REPLY_S - self.cost.seconds(jobs) - _WINDOW_MARGIN_S
+        return max(0.0, min(left_s, last_start - now))
+
+    def _note_backlog(self, now: float) -> None:
+        """Record the time if the newest job finds more than a full batch of urgent jobs from before its window."""
+        window_start = max(ticket.arrival for ticket in self) - max(self.policy.max_wait, _BURST_S)
+        held = chain(self, *(batch.tickets for batch in self.computing))
+        if sum(ticket.urgent and ticket.arrival < window_start for ticket in held) > self.policy.max_batch_size:
+            self.backlog_at = now
+
+    def _next_size(self, now: float) -> int:
+        """Return how many jobs the next batch may have, or 0 if it should wait."""
+        cost, full, computing = self.cost, self.policy.max_batch_size, [batch.work for batch in self.computing]
         slice_s = max(_SLICE_S, _SLICE_LONE_JOBS * cost.seconds(1))
-        may_be_full = cost.seconds(size) <= _SLICE_S or not self._may_split_window(now)
+        is_quick, has_window = cost.seconds(full) <= _SLICE_S, not self.policy.eager
+        if has_window and not is_quick:
+            self._note_backlog(now)
         # A batch that would only wait behind two others had better wait here, where it can grow.
-        if len(computing) > 1 and in_flight_s > (_GROWING_S if self.jobs_waiting < size else slice_s):
+        if len(computing) > 1 and self.in_flight_s > (_GROWING_S if self.jobs_waiting < full else slice_s):
             return 0
-        if may_be_full:
-            return size
-        size = min(size, cost.jobs_within(slice_s))
+        if is_quick or (has_window and now >= self.backlog_at + _BACKLOG_MEMORY_S):
+            return full
+        size = min(full, cost.jobs_within(slice_s))
+        if has_window:
+            size = max(size, cost.jobs_keeping(_WINDOW_THROUGHPUT, of_jobs=full))
         if cost.is_guess and size > _FIRST_SIZE:
             return 0 if max(computing, default=1) > 1 else _FIRST_SIZE
         return max(1, size // DISTINCT_SIZE_RATIO) if cost.lacks_varied_sizes([size, *computing]) else size
 
-    def _choose(self, now: float) -> list[Ticket[Item]]:
-        """Return the jobs that should be computed next, in the order of their turns."""
-        cost, computing, in_flight_s = self.cost, [batch for batch in self.running if batch.work], self.in_flight_s
-        if not (size := self._next_size([batch.work for batch in computing], in_flight_s, now)):
-            return []
-        busy_s = max(0.0, max(self.computed_at, computing[0].started) + in_flight_s - now) if computing else 0.0
-        forecast = _Forecast(cost, now, busy_s + median_low(self.replies_s), self.policy.max_batch_size)
+    def _forecast(self, now: float) -> "_Forecast":
+        busy_s = 0.0
+        if computing := self.computing:
+            busy_s = max(0.0, max(self.computed_at, computing[0].started) + self.in_flight_s - now)
+        return _Forecast(self.cost, now, busy_s + median_low(self.replies_s), self.policy.max_batch_size)
+
+    def _choose(self, size: int, now: float) -> list[Ticket[Item]]:
+        """Return up to `size` jobs that should be computed next, in the order of their turns."""
+        forecast = self._forecast(now)
         queues = [[ticket for ticket in queue if ticket.deadline >= now] for queue in self.queues.values()]
         overloaded = {
             _queue_of(ticket)
@@ -332,12 +365,11 @@ class UrgentLane(Lane[Item]):
                 queue.sort(key=_DEADLINE, reverse=True)
         turns = list(_in_turns(queues))
         chosen = forecast.in_time(turns, size, cautious_for=overloaded)
+        is_complete = len(chosen) == min(size, len(turns))
         # A batch that deadlines have cut short must still be worth its fixed cost. A lone job would not reveal that.
-        if len(chosen) == min(size, len(turns)) or (
-            len(chosen) > 1 and cost.seconds(len(chosen)) >= 2 * cost.seconds(0)
-        ):
+        if is_complete or (len(chosen) > 1 and self.cost.seconds(len(chosen)) >= 2 * self.cost.fixed_s):
             return chosen
-        if computing:
+        if self.computing:
             return []
         # An idle lane loses nothing by trying, and its estimates may be out of date.
         return forecast.in_time(turns, size) or sorted(turns, key=_DEADLINE)[-1:]
@@ -380,6 +412,12 @@ class _Forecast:
                 chosen.append(ticket)
                 allowed_s = min(allowed_s, left_s)
         return chosen
+
+    def fitting(self, guests: Sequence[Ticket[Item]], beside: Sequence[Ticket[Item]], size: int) -> list[Ticket[Item]]:
+        """Return the first guests that can join these jobs in a batch of `size` without making one of them late."""
+        allowed_s, room = min(map(self.left_s, beside)), size - len(beside)
+        numbered = enumerate(islice(guests, room), start=len(beside) + 1)
+        return [guest for position, guest in numbered if self.needed_s(position) <= allowed_s]
 
 
 def _queue_of(ticket: Ticket[Item]) -> Hashable:

@@ -1,8 +1,8 @@
 """Decide which batch starts when. `worker.batch.batcher` carries the decisions out.
 
 Urgent jobs have a lane of their own, whose batches start beside those of normal jobs. Neither kind can therefore
-starve the other. If one batching window has jobs of both kinds, the normal ones join the urgent lane, so that all share
-one ONNX run.
+starve the other. With a batching window, normal jobs that fill no batch of their own ride along in the next urgent one
+as its guests, so that all share one ONNX run. If that batch has no room for them, they start in their own lane.
 
 A suspected poison message (a "suspect") runs alone, while no other batch is running. If the process then dies, the
 crash can be attributed to that message.
@@ -11,11 +11,14 @@ This module does no I/O, and reads no clock, so a simulation can test it.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
-from typing import Generic
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, Generic
 
 from worker.batch.lanes import Batch, Item, NormalLane, Ticket, UrgentLane
 from worker.batch.plan import BatchPolicy
+
+_HIGH_FIXED_SHARE: Final = 1 / 3
+"""Share of a full batch's time from which a fixed cost is high. Two lanes would then lose a quarter of the capacity."""
 
 
 class Scheduler(Generic[Item]):
@@ -47,11 +50,6 @@ class Scheduler(Generic[Item]):
             self._suspects.append(ticket)
         elif ticket.urgent:
             self.normal.urgent_at = ticket.arrival
-            if self.normal.window_left_s(ticket.arrival) and not self.urgent.queues:
-                while self.normal.waiting:
-                    self.urgent.put(self.normal.waiting.popleft())
-            self.urgent.put(ticket)
-        elif not self.normal.waiting and self.urgent.window_left_s(ticket.arrival):
             self.urgent.put(ticket)
         else:
             self.normal.put(ticket)
@@ -66,14 +64,46 @@ class Scheduler(Generic[Item]):
         """Start the batches that are due, at most one in each lane, and return them."""
         if self._is_isolating:
             return [] if self.batches else [self.normal.start([self._suspects.popleft()], now)]
-        return [lane.start(tickets, now) for lane in (self.urgent, self.normal) if (tickets := lane.cut(now))]
+        batches, guests = [], self._guests()
+        if tickets := self.urgent.cut(now, guests):
+            if guests:
+                self.normal.keep(lambda ticket: ticket not in tickets)
+            batches.append(self.urgent.start(tickets, now))
+        if not self._do_guests_wait() and (tickets := self.normal.cut(now)):
+            batches.append(self.normal.start(tickets, now))
+        return batches
 
     def due_in(self, now: float) -> float | None:
         """Return the seconds until a batch may be due, or None if only a job or a batch can make one due."""
         if self._is_isolating:
             return None
-        due = [seconds for lane in (self.urgent, self.normal) if (seconds := lane.due_in(now)) is not None]
-        return min(due, default=None)
+        due = self.urgent.due_in(now, self._guests()), None if self._do_guests_wait() else self.normal.due_in(now)
+        return min((seconds for seconds in due if seconds is not None), default=None)
+
+    def _guests(self) -> Sequence[Ticket[Item]]:
+        """Return the normal jobs that the next urgent batch may take.
+
+        A backlog stays in its own lane, where no caller waits behind it, unless a batch's fixed cost is too high.
+        """
+        policy, cost = self.urgent.policy, self.urgent.cost
+        if policy.eager or not (self.urgent.queues or self.urgent.running):
+            return ()
+        full_s = cost.seconds(policy.max_batch_size)
+        is_fixed_cost_high = not cost.is_guess and cost.fixed_s > _HIGH_FIXED_SHARE * full_s
+        return () if self.normal.has_backlog and not is_fixed_cost_high else self.normal.waiting
+
+    def _do_guests_wait(self) -> bool:
+        """Return whether the normal jobs wait for the next urgent batch.
+
+        If one has left them out, they start in their own lane, one batch at a time.
+        """
+        if not (guests := self._guests()) or not (self.urgent.queues or self.urgent.computing):
+            return False
+        was_left_out = any(
+            batch.started > guests[0].arrival and all(ticket.urgent for ticket in batch.tickets)
+            for batch in self.urgent.computing
+        )
+        return bool(self.normal.computing) or not was_left_out
 
     @property
     def _is_isolating(self) -> bool:

@@ -74,10 +74,10 @@ class Simulation:
         self.at(time, lambda: self._queue.append((call, then)))
         return call
 
-    def offer(self, per_s, start, end, timeout, caller="a"):
+    def offer(self, per_s, start, end, timeout, caller="a", *, urgent=True):
         """Plan calls at random times."""
         times = sorted(self.random.uniform(start, end) for _ in range(round(per_s * (end - start))))
-        return [self.call(time, timeout, caller) for time in times]
+        return [self.call(time, timeout, caller, urgent=urgent) for time in times]
 
     def keep_calling(self, end, caller, timeout=10.0):
         """Call again whenever the last call has ended."""

@@ -458,4 +458,4 @@ async def test_a_batching_window_is_filled_by_items_of_both_priorities():
         for arrival in "abAc":
             batcher.put(arrival)
         await stage.until(lambda: stage.batches)
-        assert stage.batches == [list("abAc")]
+        assert stage.batches == [list("Aabc")]

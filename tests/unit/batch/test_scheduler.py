@@ -276,3 +276,47 @@ def test_urgent_job_does_not_wait_for_a_normal_backlog_with_a_window():
     world.scheduler.put(Ticket("call", 1.0, urgent=True))
     assert world.scheduler.due_in(1.0) == pytest.approx(0.02)
     assert [[ticket.item for ticket in batch.tickets] for batch in world.scheduler.start_due(1.03)] == [["call"]]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_backlog_does_not_cost_the_throughput_for_which_the_window_was_set(seed):
+    """At 88 % of capacity, short batches would turn one burst into a lasting overload."""
+    world = Simulation(Model(0.01, fixed_s=0.2), seed, window_s=0.02)
+    for _ in range(100):
+        world.call(2)
+    calls = [world.call(index / (0.88 * world.model.capacity)) for index in range(5000)]
+    world.run()
+    assert p95(calls[-500:]) < 2
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_steady_jobs_of_both_priorities_share_their_runs(seed):
+    """On one device, two lanes would each pay the fixed cost, and the calls would be late."""
+    world = Simulation(Model(0.001, fixed_s=0.5), seed, window_s=0.02)
+    world.call(0)  # The worker learns the model's speed.
+    calls = world.offer(8, 1, 30, timeout=2.0)
+    normal = world.offer(8, 1, 30, timeout=30.0, caller="pipeline", urgent=False)
+    world.run()
+    assert all(call.waited < math.inf for call in calls if call.sent > 5)
+    assert p95(normal) < 2
+
+
+def test_normal_backlog_keeps_its_order_and_full_batches_beside_callers():
+    """None of its jobs rides along in an urgent batch."""
+    world = Simulation(Model(0.02, fixed_s=0.02), window_s=0.2)
+    world.offer(10, 0, 4, timeout=30.0)
+    backlog = [world.call(0.03 + index / 500, 30.0, "pipeline", urgent=False) for index in range(96)]
+    world.run()
+    ends = [call.ended for call in backlog]
+    assert ends == sorted(ends)
+    assert len(set(ends)) <= 4
+
+
+@pytest.mark.parametrize("timeout", [0.5, 1.07])
+def test_deadline_closes_a_window_early(timeout):
+    """An idle worker does not let calls wait until they are late."""
+    world = Simulation(Model(0.0, fixed_s=0.02), window_s=1.0)
+    calls = [world.call(index / 1000, timeout) for index in range(10)]
+    world.run()
+    assert all(call.waited < timeout for call in calls)
+    assert world.batch_sizes == [10]

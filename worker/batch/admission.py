@@ -29,7 +29,7 @@ log = structlog.get_logger(__name__)
 
 
 @record
-class Attempt:
+class VersionResults:
     """A version's result for each item of a job that was then handed over to another version."""
 
     version: ModelVersion
@@ -52,7 +52,7 @@ class AdmittedJob:
     times: StepTimes
     body_digest: bytes
     front_keys: Sequence[bytes]
-    first_attempt: Attempt | None = None
+    first_attempt: VersionResults | None = None
 
     @property
     def identity(self) -> JobIdentity:
@@ -117,7 +117,7 @@ def hand_over(
     job: AdmittedJob, results: Sequence[LocatedSample | JobError], successor: ModelVersion, rules: AdmissionRules
 ) -> AdmittedJob | RefusedJob:
     """Reassign a job to another version, keeping the first version's results with the job."""
-    readmitted, attempt = readmit(job, successor, rules), Attempt(job.version, results)
+    readmitted, attempt = readmit(job, successor, rules), VersionResults(job.version, results)
     if isinstance(readmitted, RefusedJob):
         parsed = replace(job, version=successor, samples=(), front_keys=(), first_attempt=attempt)
         return replace(readmitted, parsed=parsed)

@@ -1,6 +1,7 @@
 """Run the micro-batches that `worker.batch.scheduler` forms, each as a task."""
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -16,7 +17,7 @@ _CANCEL_AGAIN_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Steps:
+class StepTimes:
     """The monotonic times at which the threads of each kind of batch last completed a step."""
 
     urgent: float
@@ -49,13 +50,13 @@ class MicroBatcher(Generic[Item]):
         self._tasks: set[asyncio.Task[None]] = set()
         self._active_at = time.monotonic()
         """When a batch last ended, or an item arrived at an idle batcher."""
-        self.idle_at = self._active_at
+        self.busy_since = self._active_at
         """When an item last arrived at an idle batcher."""
 
     def put(self, ticket: Ticket[Item]) -> None:
         """Queue an item for a later batch."""
         if self.idle:
-            self._active_at = self.idle_at = time.monotonic()
+            self._active_at = self.busy_since = time.monotonic()
         self._scheduler.put(ticket)
         self._wake.set()
 
@@ -79,14 +80,15 @@ class MicroBatcher(Generic[Item]):
         """Whether the urgent lane has items that wait or run."""
         return bool(self._scheduler.urgent.queues or self._scheduler.urgent.running)
 
-    def progress_at(self, steps: Steps) -> float:
+    def progress_at(self, steps: StepTimes) -> float:
         """Return the monotonic time of the last progress, for the liveness check.
 
         Each lane counts by itself, so that the batches of one cannot hide a hang in the other.
         """
         urgent, normal, times = self._scheduler.urgent, self._scheduler.normal, []
         if urgent.running or urgent.background:
-            times.append(max(urgent.progress_at, steps.urgent, steps.urgent if urgent.running else steps.background))
+            background_at = -math.inf if urgent.running else steps.background  # It must not hide a hung batch.
+            times.append(max(urgent.progress_at, steps.urgent, background_at))
         if normal.running or normal.background:  # Large jobs use this lane's threads, so its batches may wait for them.
             times.append(max(normal.progress_at, steps.normal, steps.background))
         return min(times, default=self._active_at)

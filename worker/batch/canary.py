@@ -150,7 +150,7 @@ class CanaryFallback:
         self.runner = canary.runner(rollout.primary)
         self.earlier_error = earlier_error
 
-    def readmit(self, job: AdmittedJob | RefusedJob) -> AdmittedJob | RefusedJob:
+    def hand_over_if_refused(self, job: AdmittedJob | RefusedJob) -> AdmittedJob | RefusedJob:
         """Admit a job to production if the canary has rejected it, or failed on it before. Return others unchanged."""
         if job.version is not self.version:
             return job

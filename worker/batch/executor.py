@@ -240,7 +240,7 @@ class Executor:
                 self._compute([filled, *others])
             except RuntimeError:
                 self._metrics.splits.inc()
-        if not filled.outputs:
+        if not filled.outputs:  # A merged run has set the outputs of all its parts.
             self._compute([filled])
 
     def _pop_mergeable(self, filled: FilledRun) -> list[FilledRun]:

@@ -9,7 +9,7 @@ import structlog
 
 from worker.amqp.message import Message
 from worker.amqp.session import AmqpSession
-from worker.batch.batcher import MicroBatcher, Steps
+from worker.batch.batcher import MicroBatcher, StepTimes
 from worker.batch.lanes import Batch, Ticket
 from worker.batch.plan import BatchPolicy
 from worker.jobs.claims import Claims
@@ -60,7 +60,7 @@ class Intake:
             self._metrics.waited(max(0.0, time.time() - message.timestamp.timestamp()), urgent=delivery.urgent)
         self._claims.take(delivery, self._queue)
 
-    def progress_at(self, steps: Steps) -> float:
+    def progress_at(self, steps: StepTimes) -> float:
         """Return the monotonic time of the last progress, for the liveness check.
 
         Fetching counts only while no batch runs, because it would hide one that hangs.
@@ -116,7 +116,8 @@ class Intake:
         self._batcher.put(ticket_of(delivery))
 
     async def _run(self, deliveries: Sequence[Delivery], batch: Batch[Delivery]) -> None:
-        if batch.work < len(deliveries):
+        has_expired_jobs = batch.work < len(deliveries)
+        if has_expired_jobs:
             self._count_given_up(batch)
         try:
             await self._run_batch(deliveries, batch)
@@ -128,7 +129,7 @@ class Intake:
         expired = [ticket for ticket in batch.tickets if ticket.deadline < batch.started]
         if batch.is_urgent:
             self._metrics.shed.inc(sum(ticket.urgent and ticket.arrival <= ticket.deadline for ticket in expired))
-        busy_since = self._batcher.idle_at
+        busy_since = self._batcher.busy_since
         if batch.started > busy_since + _BUSY_S:  # More workers would not have saved jobs that expired in an outage.
             self._metrics.lately_given_up.add(sum(ticket.deadline > busy_since for ticket in expired))
 

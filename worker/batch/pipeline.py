@@ -36,7 +36,7 @@ from worker.batch.answers import (
     refusal_answer,
     stored_answer,
 )
-from worker.batch.batcher import Steps
+from worker.batch.batcher import StepTimes
 from worker.batch.canary import Canary, CanaryFallback
 from worker.batch.cost_model import RunCost
 from worker.batch.executor import BatchOutputs, Executor
@@ -170,9 +170,9 @@ class Pipeline:
         self._large_slots = asyncio.Semaphore(_LARGE_AT_ONCE)  # First come, first served.
 
     @property
-    def steps(self) -> Steps:
+    def steps(self) -> StepTimes:
         """When the batches of each kind last completed a step."""
-        return Steps(
+        return StepTimes(
             self._urgent.executor.progress_at, self._normal.executor.progress_at, self._large_executor.progress_at
         )
 
@@ -240,7 +240,8 @@ class Pipeline:
             jobs = [job for job in jobs if job.version is not canary.version]
         cached = context.outputs.samples
         planned = _Plan(plan(jobs, cached, self._limits), plan(of_canary, cached, self._limits))
-        self._report_work(context, planned)
+        self._report_work(context.batch, planned)
+        self._time_runs(context, planned)
         return planned
 
     async def _compute(self, context: _Context, group: JobGroup) -> list[ComputedJob]:
@@ -308,7 +309,7 @@ class Pipeline:
             for index in part:
                 delivery, error = deliveries[index], rejections[index]
                 job = admit(delivery, context.rollout, self._rules) if error is None else refuse(delivery, error)
-                parsed.append(context.canary.readmit(job) if context.canary else job)
+                parsed.append(context.canary.hand_over_if_refused(job) if context.canary else job)
             context.parsing_s += (time.perf_counter() - began) / len(deliveries)
 
         with tracing.stage("read"):
@@ -338,15 +339,18 @@ class Pipeline:
         computed = {id(done.job): done for group in groups for done in await self._run_model(context, group)}
         return [computed[id(job)] for job in jobs]
 
-    def _report_work(self, context: _Context, planned: _Plan) -> None:
-        """Tell the scheduler how many jobs need computing, and later how long each run has taken."""
-        batch, parsing_s = context.batch, context.parsing_s
-        of_production = sum(map(_work_of, planned.production))
-        batch.work = of_production + sum(map(_work_of, planned.canary))
+    @staticmethod
+    def _report_work(batch: Batch[Delivery], planned: _Plan) -> None:
+        """Tell the scheduler how many jobs need computing."""
+        batch.work = sum(map(_work_of, planned.production)) + sum(map(_work_of, planned.canary))
         if not batch.work:
             batch.free_features_stage()
+
+    def _time_runs(self, context: _Context, planned: _Plan) -> None:
+        """Arrange that the scheduler learns how long each run has taken."""
+        batch, parsing_s = context.batch, context.parsing_s
         # Runs that share a processor slow each other, and two versions differ in speed. So only one of them is timed.
-        timed = context.rollout.primary if of_production else context.rollout.canary
+        timed = context.rollout.primary if any(map(_work_of, planned.production)) else context.rollout.canary
 
         def record(version: ModelVersion, run: RunCost) -> None:
             if version is timed and batch.is_in_flight:  # Large jobs and a slow canary say nothing about other jobs.

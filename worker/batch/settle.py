@@ -215,12 +215,15 @@ class Settler:
         return [(delivery, publication) for delivery, publication in replies if publication is not None]
 
     def _acknowledge(self, session: AmqpSession, answers: Sequence[Answer], refused: Sequence[DeadLetter]) -> None:
-        """Acknowledge answered jobs, except those whose dead letter must first be offered again."""
+        """Acknowledge answered jobs, except those whose dead letter must first be offered again.
+
+        Cheap failures are acknowledged late, so that a worker that fails every job does not attract them all.
+        """
         if refused:
             held = {message.delivery_tag for message in self.dead_letters.retry(refused)}
             answers = [answer for answer in answers if answer.delivery.message.delivery_tag not in held]
-        rejected = [answer.delivery.message for answer in answers if _is_rejection(answer)]
-        session.ack([answer.delivery.message for answer in answers], rejected)
+        delayed = [answer.delivery.message for answer in answers if _is_cheap_failure(answer)]
+        session.ack([answer.delivery.message for answer in answers], failed=delayed)
 
     def _count_undelivered(self, addressees: Sequence[_Addressee], confirms: Sequence[Confirm | None]) -> None:
         """Count the replies that no queue accepted, and the events that were too large. Their `confirms` follow."""
@@ -301,7 +304,7 @@ class Settler:
         self._metrics.up_inferences.inc(len(fixes))
 
 
-def _is_rejection(answer: Answer) -> bool:
+def _is_cheap_failure(answer: Answer) -> bool:
     """Return whether a job has failed in a way that may have saved its computation. A quiet channel saves none."""
     return answer.outcome.error is not None and answer.outcome.reason != Reason.NO_COMMON_SIGNAL
 

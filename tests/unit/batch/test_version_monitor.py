@@ -6,7 +6,7 @@ import pytest
 from heimdall.support.job_errors import InferenceFailed, NoCommonSignal, NonFiniteIq
 from tests.support.graphs import record
 from tests.support.waiting import until
-from worker.batch.admission import Attempt
+from worker.batch.admission import VersionResults
 from worker.batch.answers import ComputedJob
 from worker.batch.canary import Canary
 from worker.batch.version_monitor import VersionAtFault, VersionMonitor
@@ -49,7 +49,7 @@ class Desk:
     def canary(self, samples, rescued):
         """Report a canary batch of `samples` jobs. `rescued` of them had to be rerun on the production model."""
         canary = self.rollout.canary
-        handed_over = job(self.rollout.primary, first_attempt=Attempt(canary, [bad()]))
+        handed_over = job(self.rollout.primary, first_attempt=VersionResults(canary, [bad()]))
         self.canaries.judge(canary, [handed_over] * rescued + [job(canary)] * (samples - rescued))
 
     def failures(self, version):
@@ -192,6 +192,6 @@ async def test_signal_missed_by_canary_counts_as_a_failure_only_if_production_mo
     production, canary = desk.rollout.versions
     contract = SimpleNamespace(needs_arrivals=needs_arrivals, checks=[SimpleNamespace(flag=flag) for flag in checks])
     production.model = SimpleNamespace(contract=contract)
-    handed_over = job(production, first_attempt=Attempt(canary, [NoCommonSignal("noise")]))
+    handed_over = job(production, first_attempt=VersionResults(canary, [NoCommonSignal("noise")]))
     desk.canaries.judge(canary, [ComputedJob(handed_over.job, [SimpleNamespace(flags=flags)], None)])
     assert desk.failures("2") == failures

@@ -13,7 +13,7 @@ from heimdall.support.job_errors import InferenceFailed, NoCommonSignal
 from tests.support.graphs import Shape, load, tone
 from tests.support.runs import admitted, computed
 from tests.unit.jobs.messages import sigmf_message
-from worker.batch.admission import Attempt
+from worker.batch.admission import VersionResults
 from worker.batch.plan import ComputeLimits
 from worker.feedback import examiner
 from worker.feedback.examiner import Examiner
@@ -268,7 +268,7 @@ async def test_a_job_that_production_took_over_counts_only_if_it_was_the_canarys
 ):
     """This production version locates anything, so it cannot tell that a rejection of noise was wrong."""
     (job,) = answered(production, sigmf_message(1))
-    taken_over = replace(job, job=replace(job.job, first_attempt=Attempt(candidate, [error])))
+    taken_over = replace(job, job=replace(job.job, first_attempt=VersionResults(candidate, [error])))
     desk.offer([taken_over], Rollout(production, candidate, 50.0))
     await desk.idle()
     assert desk.figures(candidate)["compared_no_fix_count"] == failures

@@ -27,6 +27,8 @@ _MOST_SPREAD: Final = 0.15
 In a correct recording, they differ by the receivers' phases and gains. Even if those are equal, the step from the last
 channel to the next frame differs by the whole change, unless the delays make up for it.
 """
+_MOST_DECAY: Final = 0.5
+"""Limit on that change. A larger one comes from a turn of the phase, which does not make parts of one stream differ."""
 _STANDARD_ERRORS: Final = 3.0
 """Allowance for the noise of those correlations. It matters for narrow signals, whose correlation hardly changes."""
 
@@ -55,6 +57,6 @@ def is_one_stream(samples: NDArray[np.complex64]) -> bool:
     with_next = count * (present * stream[1 : 1 - count]).reshape(-1, count).sum(axis=0) / energy
     with_next_frame = (present * stream[count:]).sum() / energy
     common = with_next.mean()
-    decay, spread = abs(common - with_next_frame), abs(with_next - common).max()
+    decay, spread = min(abs(common - with_next_frame), _MOST_DECAY), abs(with_next - common).max()
     standard_error = math.sqrt(max(1 - abs(common) ** 2, 0.0) / samples.shape[1])
     return bool(abs(common) > _LEAST_CORRELATION and spread < _MOST_SPREAD * decay + _STANDARD_ERRORS * standard_error)

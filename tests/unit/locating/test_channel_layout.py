@@ -85,3 +85,10 @@ def test_a_transmitter_whose_delays_are_the_ramp_is_not_flagged(locate):
 def test_receivers_of_equal_phase_are_not_flagged_off_the_ramp(locate, delays):
     """The samples of a narrow signal look alike in both layouts, so the delays must decide."""
     assert "not_interleaved" not in warnings_of(locate(recordings(delays, width=0.04, phases=False).T, 3))
+
+
+def test_receivers_whose_phases_are_nearly_a_third_of_a_turn_apart_are_not_flagged(locate):
+    """Their steps are nearly alike, and far from the step over a whole frame."""
+    phases = np.exp(1j * np.array([[0], [2 * np.pi / 3 + 0.2], [4 * np.pi / 3 + 0.1]]))
+    iq = phases * recordings([2 / 3, 1 / 3, 0], phases=False)
+    assert "not_interleaved" not in warnings_of(locate(iq.T, 3))

@@ -225,6 +225,13 @@ def test_only_output_is_never_taken_for_the_uncertainty_or_the_confidence(name, 
     assert {"position/output", "uncertainty/sigma_m"} <= set(found.missing)
 
 
+def test_templates_constant_sigma_does_not_replace_the_graphs_own_uncertainty(tmp_path):
+    """Every ellipse would otherwise be that of another model."""
+    known = known_of("localization_net") | {"uncertainty": {"kind": "constant", "sigma_m": 10_000}}
+    graph = UPSTREAM["localization_net"]().graph
+    assert drafted(tmp_path, graph, known).document["uncertainty"] == drafted(tmp_path, graph).document["uncertainty"]
+
+
 def test_check_repeats_the_question_for_the_constant_sigma(tmp_path):
     """The template's uncertainty output is not taken over, because this graph has none."""
     graph = onnx.ModelProto()

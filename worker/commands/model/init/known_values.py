@@ -67,7 +67,9 @@ def _input(drafted: Document, known: Document) -> Document:
 
 def _output(drafted: Document, known: Document, outputs: list[str]) -> Document:
     merged = drafted | deepcopy(known)
-    if merged.get("output") in outputs or known.get("kind") == "constant":
+    if known.get("kind") == "constant":  # Another model's constant must not hide this graph's own uncertainty.
+        return merged if drafted.get("output") is None else drafted
+    if merged.get("output") in outputs:
         return merged
     return merged | {"output": drafted["output"]} if "output" in drafted else drafted
 

@@ -9,6 +9,7 @@ from heimdall.errors import HeimdallError
 from heimdall.evaluation.labels import Label, Labelled
 from heimdall.evaluation.scenes import Scene, failed, located
 from heimdall.files.load import load
+from heimdall.model.lengths import LENGTH_WARNING_FLAGS
 from heimdall.options import JobOptions, Requester
 from heimdall.support.message import without_advice
 from heimdall.wire.problems import Problem
@@ -28,7 +29,7 @@ async def ask_all(  # noqa: PLR0913 - the last three are named at the call
 
     Args:
         client: a connected client, or another object that locates jobs.
-        done: called after each recording with the notes from loading it.
+        done: called after each recording with the notes from loading it, and the warnings about its length.
         as_beacons: whether each job carries its ground truth, so that the workers score their versions on it.
 
     Returns:
@@ -56,11 +57,14 @@ async def _ask(
     notes = list(map(without_advice, loaded.classified_notes))  # `evaluate` has no options for reading files.
     own: JobOptions = {"within": recording.within} if recording.within else {}
     if not as_beacons:
-        return await _scenes(client, loaded.capture, own | options, recording, samples), notes
+        scenes, warnings = await _scenes(client, loaded.capture, own | options, recording, samples)
+        return scenes, notes + warnings
     scenes = []
     for sample, capture in zip(samples, _windows(loaded.capture), strict=True):
         own["truth"] = _truth(recording.labels[sample])
-        scenes += await _scenes(client, capture, own | options, recording, [sample])
+        more, warnings = await _scenes(client, capture, own | options, recording, [sample])
+        scenes += more
+        notes += [warning for warning in warnings if warning not in notes]
     return scenes, notes
 
 
@@ -76,16 +80,24 @@ def _truth(label: Label) -> str:
 
 async def _scenes(
     client: Requester, capture: Capture, options: JobOptions, recording: Labelled, samples: Sequence[int]
-) -> list[Scene]:
-    """Send one job, which holds these samples of the recording."""
+) -> tuple[list[Scene], list[str]]:
+    """Send one job, which holds these samples of the recording. Also return its warnings of padding and cropping."""
     try:
         answer = await client.request(capture, **options)
     except HeimdallError as error:
-        return [failed(recording.name, sample, error) for sample in samples]
+        return [failed(recording.name, sample, error) for sample in samples], []
     outcomes = answer.predictions if isinstance(answer, BatchResult) else [answer]
-    return [
+    warnings = {
+        f"{recording.name}: {warning.detail}": None
+        for outcome in outcomes
+        if not isinstance(outcome, Problem)
+        for warning in outcome.warnings
+        if warning.code in LENGTH_WARNING_FLAGS
+    }
+    scenes = [
         failed(recording.name, sample, outcome)
         if isinstance(outcome, Problem)
         else located(recording.name, sample, recording.labels[sample], outcome, answer.model)
         for sample, outcome in zip(samples, outcomes, strict=True)
     ]
+    return scenes, list(warnings)

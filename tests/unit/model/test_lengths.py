@@ -1,10 +1,13 @@
 """A fix has a warning if most of the model's input is padding, or most of the job is unused."""
 
+import json
 from dataclasses import replace
 
 import pytest
+from typer.testing import CliRunner
 
 import heimdall
+from heimdall.cli import app
 from heimdall.locating.loading import contract_from
 from heimdall.model.lengths import length_warnings
 from heimdall.wire.sigmf import SampleRange
@@ -57,3 +60,13 @@ def test_each_window_of_a_job_gets_its_own_warning_and_no_flag(tmp_path, checks)
     assert (padded.code, list(fitting.warnings), cropped.code) == ("input_padded", [], "samples_unused")
     assert "600 samples per receiver, so 70 % of the model's input `iq` is padding" in padded.detail
     assert "20,000 samples per receiver, of which 90 %" in cropped.detail
+
+
+def test_evaluate_says_that_recordings_are_cropped(tmp_path):
+    """Otherwise, a sigma would be measured on a tenth of each recording without anybody knowing."""
+    model, meta = write_model(tmp_path, LEVELS, iq_contract(2000)), write_recording(tmp_path, 20_000)
+    label = {"core:sample_start": 0, "heimdall:truth": {"type": "Point", "coordinates": [7.6, 45.0]}}
+    meta.write_text(json.dumps(json.loads(meta.read_text()) | {"annotations": [label]}))
+    ran = CliRunner().invoke(app, ["evaluate", str(meta), "--model", str(model)])
+    assert ran.exit_code == 0, ran.output
+    assert "of which 90 % do not fit" in " ".join(ran.stderr.split())

@@ -53,7 +53,8 @@ def check_hidden_nan(model: Model, graph: onnx.ModelProto, batch: Batch, report:
         report.warn(
             "NaN",
             f"a NaN enters {', '.join(operators)}, which hides it, for {len(labels)} of {len(batch)} test recordings: "
-            f"{some_labels(labels)}. Such jobs get a wrong fix without a warning",
+            f"{some_labels(labels)}. Unless that is your own guard against NaN, such jobs may get a wrong fix without "
+            "a warning",
             CLAMP_REMEDY,
             items=labels,
         )

@@ -223,7 +223,7 @@ class Settler:
             held = {message.delivery_tag for message in self.dead_letters.retry(refused)}
             answers = [answer for answer in answers if answer.delivery.message.delivery_tag not in held]
         delayed = [answer.delivery.message for answer in answers if _is_cheap_failure(answer)]
-        session.ack([answer.delivery.message for answer in answers], failed=delayed)
+        session.ack([answer.delivery.message for answer in answers], delayed)
 
     def _count_undelivered(self, addressees: Sequence[_Addressee], confirms: Sequence[Confirm | None]) -> None:
         """Count the replies that no queue accepted, and the events that were too large. Their `confirms` follow."""

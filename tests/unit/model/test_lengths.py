@@ -67,6 +67,6 @@ def test_evaluate_says_that_recordings_are_cropped(tmp_path):
     model, meta = write_model(tmp_path, LEVELS, iq_contract(2000)), write_recording(tmp_path, 20_000)
     label = {"core:sample_start": 0, "heimdall:truth": {"type": "Point", "coordinates": [7.6, 45.0]}}
     meta.write_text(json.dumps(json.loads(meta.read_text()) | {"annotations": [label]}))
-    ran = CliRunner().invoke(app, ["evaluate", str(meta), "--model", str(model)])
+    ran = CliRunner().invoke(app, ["evaluate", str(tmp_path), "--model", str(model)])
     assert ran.exit_code == 0, ran.output
     assert "of which 90 % do not fit" in " ".join(ran.stderr.split())

@@ -45,9 +45,11 @@ _RIDGE: Final = 1e-10
 _LEAST_VISIBLE: Final = 0.15
 """Share of any combination of constants that must show in the residuals, for the constants to count as determined.
 
-The fit magnifies errors that are not constant by up to the reciprocal. Transmitters all over the network give 0.2 to
+The fit magnifies errors that are not constant by up to the reciprocal. Transmitters all over the network give 0.12 to
 0.3. One at rest gives less than 0.1, because only its errors move its fixes.
 """
+_LEAST_VISIBLE_ALONE: Final = 0.1
+"""The same if the fit finds only one constant. Magnified errors show as several, which nearly cancel."""
 _TYPICAL_QUANTILE: Final = 0.9
 """Residuals are capped at this quantile of their sizes, so that a few garbled packets do not decide."""
 
@@ -128,7 +130,8 @@ def _constant_offsets(sample: Sequence[Residuals]) -> tuple[list[SteadyResidual]
     # The first is 0, because a delay that all receivers have leaves no residual.
     whole = sum((arrival.id == names) / sigma_ns(arrival) ** 2 for each in sample for arrival in each.arrivals)
     least = np.linalg.eigvalsh(normal / np.sqrt(np.outer(whole, whole)))[1]
-    return constants, left / float(np.linalg.norm(residuals)), bool(least >= _LEAST_VISIBLE**2)
+    needed = _LEAST_VISIBLE_ALONE if len(constants) == 1 else _LEAST_VISIBLE
+    return constants, left / float(np.linalg.norm(residuals)), bool(least >= needed**2)
 
 
 def _of_receivers(sample: Sequence[Residuals], in_ns: Callable[[Residuals], Iterable[float]]) -> list[SteadyResidual]:

@@ -110,6 +110,17 @@ def test_constant_delays_are_reported_as_constants_of_their_full_size(late_m):
     assert "sigma_mismatch" not in warnings
 
 
+def test_one_late_anchor_of_four_is_named_with_its_full_delay():
+    """Four anchors show less of a constant than five do, but tags all over the room determine it."""
+    rng, report = np.random.default_rng(0), heimdall.InputReport()
+    layouts = [Layout.of([(0, 0), (30, 0), (30, 30), (0, 30)], tag_m) for tag_m in rng.uniform(6, 24, (150, 2))]
+    errors_m = 1.5 * (np.arange(4) == 1) + rng.normal(0, 0.09, (150, 4))
+    jobs = [layout.arrivals(layout.ground_m() + each, 0.3) for layout, each in zip(layouts, errors_m, strict=True)]
+    list(builtin().locate_many(jobs, report=report))
+    ((name, late_ns),) = re.findall(r"(rx\d) \(([\d.]+) ns late", report.warnings["steady_error"])
+    assert (name, float(late_ns)) == ("rx1", pytest.approx(5, abs=1))
+
+
 @pytest.mark.parametrize("tag_m", [(3.4, 2.3), (3.0, 4.3), (1.5, 1.2)])
 @pytest.mark.parametrize("blocked", [0, 2])
 def test_tag_at_rest_gets_no_delay_beyond_its_true_errors(tag_m, blocked):

@@ -65,7 +65,7 @@ def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[f
     differences_m = map(abs, starmap(sub, combinations([delay / _NS_PER_M for delay in delay_ns], 2)))
     if any(map(gt, differences_m, apart_m)):
         errors_ns = list(map(math.hypot, sigma_ns, clock_ns))
-        for index in _impossible(delay_ns, errors_ns, apart_m, _detour_ns(capture, max(apart_m))):
+        for index in _left_out(capture, delay_ns, errors_ns, apart_m):
             # A huge sigma makes the timestamp harmless even for a model that does not read `arrival_heard`.
             heard[index], sigma_ns[index] = 0.0, max(apart_m) * _NS_PER_M + ECHO_NS
     for site in shared_sites(receivers):
@@ -77,13 +77,29 @@ def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[f
     return [delay_ns, sigma_ns, clock_ns, heard]
 
 
-def _detour_ns(capture: IqCapture, baseline_m: float) -> float:
-    """Return the largest plausible delay relative to the direct path, due to multipath or a sky wave."""
+def _left_out(
+    capture: IqCapture, delay_ns: Sequence[float], sigma_ns: Sequence[float], apart_m: Sequence[float]
+) -> set[int]:
+    """Return the indices of the timestamps that neither multipath nor a sky wave can explain."""
     propagation = capture.transmitter.propagation if capture.transmitter else None
     may_reflect = propagation is None and 0 < (capture.center_frequency_hz or 0) <= SHORT_WAVE_HZ[1]
     if may_reflect or propagation == "sky":
-        return SKY_WAVE_NS
-    return min(ECHO_NS, ECHO_BASELINES * baseline_m * _NS_PER_M)
+        return _impossible(delay_ns, sigma_ns, apart_m, SKY_WAVE_NS)
+    if (echo_ns := ECHO_BASELINES * max(apart_m) * _NS_PER_M) < ECHO_NS:
+        suspects = _impossible(delay_ns, sigma_ns, apart_m, echo_ns)
+        if _stand_apart(suspects, delay_ns):
+            return suspects
+    return _impossible(delay_ns, sigma_ns, apart_m, ECHO_NS)
+
+
+def _stand_apart(suspects: set[int], delay_ns: Sequence[float]) -> bool:
+    """Return whether these timestamps are farther from all others than those are from each other.
+
+    If not, as when half of the receivers are late, the suspects may be the healthy ones.
+    """
+    others = [delay for index, delay in enumerate(delay_ns) if index not in suspects]
+    gaps = [abs(delay_ns[index] - other) for index in suspects for other in others]
+    return len(others) > len(suspects) > 0 and min(gaps) > max(others) - min(others)
 
 
 def greatest_difference_ns(chord_m: float, sigma_ns: float, detour_ns: float) -> float:

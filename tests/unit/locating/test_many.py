@@ -99,6 +99,14 @@ def test_timestamp_that_no_echo_in_the_room_explains_is_excluded_by_name(late_ns
     assert f"left out rx1, whose timestamp differs from the others by {late_ns:+} ns" in codes(fix)["receiver_left_out"]
 
 
+@pytest.mark.parametrize("tag_m", [(1, 1), (1, 5), (2, 3), (3, 3), (5, 1)])
+def test_healthy_receiver_is_not_blamed_if_half_of_a_rooms_receivers_are_late(tag_m):
+    """Either half may be wrong, so none is called impossible."""
+    layout = Layout.of([(0, 0), (6, 0), (6, 6), (0, 6)], tag_m)
+    fix = builtin().request(layout.arrivals(layout.ground_m() + np.array([0, 105, 105, 0]) / NS_PER_M, 0.3))
+    assert "no position could explain" not in str(codes(fix))
+
+
 def test_job_fails_if_too_few_receivers_remain_after_excluding_an_impossible_timestamp():
     """The error identifies the receiver whose timestamp was excluded."""
     layout = Layout.random(np.random.default_rng(3), 3, 50e3)

@@ -199,10 +199,10 @@ class _Evidence:
             )
         if clock_offsets(self._row, self._names_by_row()):
             summary = "too few receivers detect the signal at the same time"
-        elif refused_loops(self._row, self._names_by_row()):
-            summary = "no delays could be measured"
         elif sum(self._heard) > 1:
             summary = f"only {heard_by} detect a common signal; it is not detected by {deaf}"
+        elif refused_loops(self._row, self._names_by_row()):
+            summary = "no delays could be measured"
         else:
             summary = f"no two of {self._names([True] * len(self._heard))} detect the same signal"
         if causes := causes_of_no_signal(self._row, self._names_by_row()):
@@ -401,7 +401,10 @@ class _Evidence:
                 _signed_ns(ns) if abs(ns) < _SECONDS_FROM_NS else f"{ns / NANOSECONDS:+.3g} s"
                 for ns in compress(delays_ns, impossible)
             )
-            yield f"left out {self._names(impossible)}, whose timestamp differs from the others by {by}: {_IMPOSSIBLE}"
+            yield (
+                f"left out {self._names(impossible)}, whose timestamp differs from the others by {by}: {_IMPOSSIBLE}. "
+                "If that keeps happening, check its clock and cable, or use `heimdall calibrate`"
+            )
         for name, reason in clock_offsets(self._row, self._names_by_row()).items():
             yield f"left out {name}: {reason}"
         faulty = [heard and not used for heard, used in zip(self._heard, self._used, strict=True)]

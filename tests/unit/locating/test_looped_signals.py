@@ -117,7 +117,7 @@ def test_period_is_judged_by_the_size_of_the_network():
     ("iq", "text"),
     [
         (lambda: loop(symbol(12), 16), "16 µs. That loop is too short"),
-        (lambda: loop(symbol(104), 128, DELAYS_S * 0), "without any delay"),
+        (lambda: loop(symbol(104), 128, DELAYS_S * 0), "without a measurable delay"),
         (lambda: loop(symbol(104), 128, DELAYS_S + 55e-6 * np.eye(4)[2]), "rx2.* no position explains its delay"),
         (lambda: loop(np.exp(1j * np.pi * np.arange(100) ** 2 / 100), 128, offsets_hz=[0, 3e3, -2e3, 5e3]), "chirp"),
     ],
@@ -162,3 +162,12 @@ def test_calibration_does_not_use_the_search_for_loops():
     recording = replace(capture(loop(symbol(104), 128, snr_db=-8)), capture_time="2026-03-01T12:00:00Z")
     with mock.patch.object(search, "has_period", side_effect=AssertionError), pytest.raises(CaptureError):
         from_capture(recording, Point(coordinates=LAYOUT.truth[::-1]))
+
+
+def test_lost_samples_widen_the_ellipse():
+    """The lines of the whole recording would give the later delay, with a small sigma."""
+    iq = loop(symbol(100), 128, snr_db=-5)
+    iq[1, LENGTH // 3 :] = np.roll(iq[1], -3)[LENGTH // 3 :]
+    fix = builtin().request(capture(iq))
+    assert "looped_signal" in [warning.code for warning in fix.warnings]
+    assert LAYOUT.covered(fix)

@@ -127,13 +127,21 @@ class Uncertainty(Document):
         1.0, gt=0, description="Factor by which the standard deviations are multiplied, to recalibrate them."
     )
 
-    @field_validator("output", "sigma_m")
+    # One validator for each field, because pydantic 2.12 does not name the field whose default it validates.
+    @field_validator("output")
     @classmethod
-    def _given_if_needed(cls, value: str | float | None, info: ValidationInfo) -> str | float | None:
+    def _output_if_needed(cls, output: str | None, info: ValidationInfo) -> str | None:
         kind = info.data.get("kind")  # Absent if it is not valid itself.
-        if kind and value is None and (kind == "constant") == (info.field_name == "sigma_m"):
+        if output is None and kind not in {None, "constant"}:
             raise ValueError(f"the kind {kind} needs this field")
-        return value
+        return output
+
+    @field_validator("sigma_m")
+    @classmethod
+    def _sigma_if_needed(cls, sigma_m: float | None, info: ValidationInfo) -> float | None:
+        if sigma_m is None and info.data.get("kind") == "constant":
+            raise ValueError("the kind constant needs this field")
+        return sigma_m
 
     @model_validator(mode="after")
     def _fields_fit_kind(self) -> Self:

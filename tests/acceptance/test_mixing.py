@@ -15,7 +15,7 @@ from tests.support.metrics import page
 from tests.support.models import LATITUDE, tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
 from tests.support.waiting import until
-from worker.rollout.plan import CANARY, PRODUCTION, SHADOW, WEIGHT_TAG
+from worker.rollout.plan import CANARY, PRODUCTION, SERVED_TAG, SHADOW, WEIGHT_TAG
 
 pytestmark = pytest.mark.slow
 
@@ -111,6 +111,8 @@ async def test_new_worker_takes_no_jobs_if_its_only_model_mixes_batch_items(
     """A worker takes no jobs if it rejects the production model and knows of no version to fall back to."""
     await gone(own_station)
     name(own_station, PRODUCTION, tmp_path)
+    client = MlflowClient(own_station.tracking_uri, registry_uri=own_station.tracking_uri)
+    client.delete_model_version_tag("heimdall", "1", SERVED_TAG)
     late = own_station.unready_worker(**BATCHES)
     try:
         late.start()

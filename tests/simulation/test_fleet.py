@@ -43,5 +43,5 @@ def test_simulation_notices_a_canary_that_is_timed_with_the_whole_batch(monkeypa
 @pytest.mark.slow
 def test_simulation_notices_jobs_that_are_dealt_in_turn(monkeypatch):
     """The slow machines then get more than they can compute."""
-    monkeypatch.setattr("worker.amqp.session.tiers", lambda prefetch_count: [Tier(0, prefetch_count)])
+    monkeypatch.setattr("worker.amqp.session.tiers", lambda prefetch_count, _most: [Tier(0, prefetch_count)])
     assert "calls failed at 80% load" in " ".join(violations(UNEQUAL_MACHINES))

@@ -18,7 +18,7 @@ _POLICY: Final = {"max-length": 8_000_000, "overflow": "reject-publish"}
 _DEAD_MAX_BYTES: Final = 1 << 20
 _RECEIVERS: Final = [heimdall.receiver("a", latitude=45, longitude=7.5)]
 _LEVELS: Final = [0.5, 0.68, 0.9, 0.95]
-_WINDOWS: Final = [heimdall.SampleRange(sample_start=1024 * index, sample_count=1024) for index in range(50)]
+_WINDOWS: Final = [heimdall.SampleRange(sample_start=512 * index, sample_count=1024) for index in range(99)]
 
 
 def providers_defaults(world: World) -> None:

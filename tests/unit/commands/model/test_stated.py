@@ -220,6 +220,7 @@ def test_set_switches_between_an_output_and_a_constant_uncertainty(outputs, valu
 
 
 def test_constant_uncertainty_of_a_template_is_taken_over():
-    """The graph's second output is then not read."""
-    section = {"kind": "constant", "sigma_m": 30}
-    assert draft(graph(), {"uncertainty": section}).document["uncertainty"] == section
+    """That holds for a graph without an uncertainty of its own."""
+    section, file = {"kind": "constant", "sigma_m": 30}, graph()
+    without = OnnxFile(file.inputs, file.outputs[:1])
+    assert draft(without, {"uncertainty": section}).document["uncertainty"] == section

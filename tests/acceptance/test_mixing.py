@@ -113,7 +113,7 @@ async def test_new_worker_takes_no_jobs_if_its_only_model_mixes_batch_items(
     name(own_station, PRODUCTION, tmp_path)
     client = MlflowClient(own_station.tracking_uri, registry_uri=own_station.tracking_uri)
     client.delete_model_version_tag("heimdall", "1", SERVED_TAG)
-    late = own_station.unready_worker(**BATCHES)
+    late = own_station.unready_worker(**BATCHES, HEIMDALL_STATE_DIR=str(tmp_path / "empty"))
     try:
         late.start()
         async with publisher(own_station.amqp_url) as jobs:

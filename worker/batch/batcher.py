@@ -17,7 +17,7 @@ _CANCEL_AGAIN_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class StepTimes:
+class ProgressTimes:
     """The monotonic times at which the threads of each kind of batch last completed a step."""
 
     urgent: float
@@ -80,7 +80,7 @@ class MicroBatcher(Generic[Item]):
         """Whether the urgent lane has items that wait or run."""
         return bool(self._scheduler.urgent.queues or self._scheduler.urgent.running)
 
-    def progress_at(self, steps: StepTimes) -> float:
+    def progress_at(self, steps: ProgressTimes) -> float:
         """Return the monotonic time of the last progress, for the liveness check.
 
         Each lane counts by itself, so that the batches of one cannot hide a hang in the other.

@@ -9,7 +9,7 @@ import structlog
 
 from worker.amqp.message import Message
 from worker.amqp.session import AmqpSession
-from worker.batch.batcher import MicroBatcher, StepTimes
+from worker.batch.batcher import MicroBatcher, ProgressTimes
 from worker.batch.lanes import Batch, Ticket
 from worker.batch.plan import BatchPolicy
 from worker.jobs.claims import Claims
@@ -60,7 +60,7 @@ class Intake:
             self._metrics.waited(max(0.0, time.time() - message.timestamp.timestamp()), urgent=delivery.urgent)
         self._claims.take(delivery, self._queue)
 
-    def progress_at(self, steps: StepTimes) -> float:
+    def progress_at(self, steps: ProgressTimes) -> float:
         """Return the monotonic time of the last progress, for the liveness check.
 
         Fetching counts only while no batch runs, because it would hide one that hangs.

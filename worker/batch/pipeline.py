@@ -36,7 +36,7 @@ from worker.batch.answers import (
     refusal_answer,
     stored_answer,
 )
-from worker.batch.batcher import StepTimes
+from worker.batch.batcher import ProgressTimes
 from worker.batch.canary import Canary, CanaryFallback
 from worker.batch.cost_model import RunCost
 from worker.batch.executor import BatchOutputs, Executor
@@ -170,9 +170,9 @@ class Pipeline:
         self._large_slots = asyncio.Semaphore(_LARGE_AT_ONCE)  # First come, first served.
 
     @property
-    def steps(self) -> StepTimes:
+    def steps(self) -> ProgressTimes:
         """When the batches of each kind last completed a step."""
-        return StepTimes(
+        return ProgressTimes(
             self._urgent.executor.progress_at, self._normal.executor.progress_at, self._large_executor.progress_at
         )
 

@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from worker.batch.batcher import MicroBatcher, StepTimes
+from worker.batch.batcher import MicroBatcher, ProgressTimes
 from worker.batch.cost_model import RunCost
 from worker.batch.lanes import Ticket
 from worker.batch.plan import BatchPolicy
 
 PATIENCE_S = 60.0
-NO_STEPS = StepTimes(-math.inf, -math.inf, -math.inf)
+NO_STEPS = ProgressTimes(-math.inf, -math.inf, -math.inf)
 
 
 class Batcher(MicroBatcher):

@@ -117,7 +117,13 @@ class Service:
             prefetch_count=settings.prefetch_count,
         )
         self._operations = Operations(
-            self._readiness, self._swapper, self._broker, self._intake, settings.reload_jitter_s, self._stalled_s
+            self._readiness,
+            self._swapper,
+            self._broker,
+            self._intake,
+            self._dead_letters,
+            settings.reload_jitter_s,
+            self._stalled_s,
         )
         self._control = Control(
             Identity(settings.instance, settings.model_name, settings.queue, settings.routing_key),
@@ -224,7 +230,6 @@ class Service:
         try:
             async with asyncio.timeout(max(0.0, self._settings.grace_s - RESERVE_S)):
                 await self._operations.until_nothing_is_held()
-                await self._dead_letters.drain()
                 await self._outbox.drain()
         except TimeoutError:
             log.warning("drain.unfinished", waiting=self._intake.release(), batches=self._intake.in_flight)

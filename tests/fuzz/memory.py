@@ -107,7 +107,7 @@ class MemoryBroker:
         self.dead: Counter[str] = Counter()
         self.unknown_tags: list[tuple[int, int]] = []
         self.confirms_fail = False
-        self.dead_refuses = False
+        self.dead_refusals = 0
 
     def publish(self, message):
         """Add a job to the queue. Its correlation id must be unique."""
@@ -134,8 +134,8 @@ class MemoryBroker:
     def take(self, publication):
         """Record a message published by the worker, and return whether its destination accepted it."""
         if publication.exchange == DEAD:
-            if self.dead_refuses:
-                self.dead_refuses = False
+            if self.dead_refusals:
+                self.dead_refusals -= 1
                 return False
             self.dead[publication.correlation_id] += 1
         elif publication.exchange == "":

@@ -13,6 +13,7 @@ from heimdall.wire.problems import ERROR_TABLE, Disposition, ErrorCode
 from tests.fuzz.memory import PREFETCH, MemoryBroker, MemoryStore
 from tests.support.graphs import Shape, load, tone
 from tests.unit.jobs.messages import sigmf_message
+from worker.amqp import dead_letters
 from worker.amqp.flow import Flow
 from worker.batch.batcher import MicroBatcher
 from worker.batch.fault_check import FaultCheck
@@ -50,6 +51,13 @@ def quiet():
         yield
 
 
+@pytest.fixture(autouse=True)
+def _quick_retries(monkeypatch):
+    """Offer a refused letter again soon, and never give it up, however slow the machine is."""
+    monkeypatch.setattr(dead_letters, "_PAUSE_S", 0.005)
+    monkeypatch.setattr(dead_letters, "PATIENCE_S", 3600.0)
+
+
 def versions():
     """Return two cached model versions. The first fails on high-amplitude recordings and the second does not."""
     if not _versions:
@@ -77,6 +85,7 @@ class Settling(RuleBasedStateMachine):
         self.models = Models(self.monitor.forget)
         self.models.replace(Rollout(self.fragile))
         settler = Settler(self.store, metrics, Performance(), AnswerPolicy("w-1", True, 10.0))
+        self.dead_letters = settler.dead_letters
         self.pipeline = Pipeline(self.models, settler, self.monitor, metrics, ComputeLimits(MAX_BATCH))
         self.batcher = MicroBatcher(
             BatchPolicy(MAX_BATCH, 0.002, eager=True, max_in_flight=IN_FLIGHT),
@@ -147,10 +156,10 @@ class Settling(RuleBasedStateMachine):
         """Make the fake broker omit the publisher confirm for the next message."""
         self.broker.confirms_fail = True
 
-    @rule()
-    def refuse_a_dead_letter(self):
-        """Make the dead-letter queue reject the next message."""
-        self.broker.dead_refuses = True
+    @rule(letters=st.integers(1, 3))
+    def refuse_dead_letters(self, letters):
+        """Make the dead-letter queue reject the next messages."""
+        self.broker.dead_refusals = letters
 
     @rule(calls=st.integers(1, 3))
     def store_away(self, calls):
@@ -173,7 +182,8 @@ class Settling(RuleBasedStateMachine):
     def drain(self):
         """Pause consumption and wait until no job is in progress."""
         self.flow.stop("paused")
-        self.loop.run_until_complete(asyncio.wait_for(self.batcher.drain(), QUIET_S))
+        for holder in (self.batcher, self.dead_letters):
+            self.loop.run_until_complete(asyncio.wait_for(holder.drain(), QUIET_S))
         assert not self.broker.session.unacked
         assert len(self.broker.session.ledger) == 0
         self.flow.clear("paused")
@@ -214,7 +224,7 @@ class Settling(RuleBasedStateMachine):
             self.loop.close()
 
     async def _until_quiet(self):
-        self.store.away, self.broker.confirms_fail, self.broker.dead_refuses = 0, False, False
+        self.store.away, self.broker.confirms_fail, self.broker.dead_refusals = 0, False, 0
         while self.broker.queue or self.broker.session.unacked or not self.batcher.idle:
             for job in self.broker.deliver():
                 self.batcher.put(ticket_of(job))
@@ -244,6 +254,7 @@ class Settling(RuleBasedStateMachine):
     async def _close(self):
         self.running.cancel()
         await asyncio.gather(self.running, return_exceptions=True)
+        await self.dead_letters.close()
         await self.monitor.close()
         self.pipeline.close()
 

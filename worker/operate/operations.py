@@ -9,6 +9,7 @@ from typing import Final
 from heimdall.errors import HeimdallError
 from heimdall.wire.control import Rollback
 from worker.amqp.broker import Broker
+from worker.amqp.dead_letters import DeadLetterSender
 from worker.batch.intake import Intake
 from worker.operate.health import Readiness
 from worker.rollout.swap import Swapper
@@ -29,6 +30,7 @@ class Operations:
         swapper: changes the serving model versions.
         broker: the connection to the broker.
         intake: holds the jobs in progress.
+        dead_letters: holds the failed jobs whose letter the broker has refused so far.
         reload_jitter_s: maximum random delay before a reload, in seconds.
         stalled_s: returns for how long the held jobs have made no progress, or 0 if that is not yet unusual.
     """
@@ -39,6 +41,7 @@ class Operations:
         swapper: Swapper,
         broker: Broker,
         intake: Intake,
+        dead_letters: DeadLetterSender,
         reload_jitter_s: float,
         stalled_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
@@ -46,6 +49,7 @@ class Operations:
         self._swapper = swapper
         self._broker = broker
         self._intake = intake
+        self._dead_letters = dead_letters
         self._reload_jitter_s = reload_jitter_s
         self._stalled_s = stalled_s
         self._following: set[asyncio.Task[None]] = set()
@@ -153,3 +157,4 @@ class Operations:
         if self._broker.session is not None:
             await self._broker.session.idle.wait()
         await self._intake.drain()
+        await self._dead_letters.drain()

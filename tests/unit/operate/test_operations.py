@@ -48,7 +48,10 @@ class Parts:
         self.paused_by = None
         self.loaded = asyncio.Event()
         self.loaded.set()
-        self.operations = Operations(self.readiness, self, self, self, jitter)
+        self.letters_kept = asyncio.Event()
+        self.letters_kept.set()
+        dead_letters = SimpleNamespace(drain=self.letters_kept.wait)
+        self.operations = Operations(self.readiness, self, self, self, dead_letters, jitter)
 
     async def sync(self, expect=None, *, again=True):
         """Wait until no model is loading, and then apply the registry's fleet-wide pause tag."""
@@ -222,6 +225,19 @@ async def test_drain_ends_when_all_jobs_have_finished(parts):
     async with asyncio.timeout(60):
         assert await draining == "nothing is held"
     assert parts.flow.reasons == ("paused",)
+
+
+async def test_drain_waits_for_jobs_whose_dead_letter_was_refused(parts):
+    """Such a job has left its batch, but is not acknowledged yet."""
+    parts.held.set()
+    parts.session.idle.set()
+    parts.letters_kept.clear()
+    draining = asyncio.create_task(parts.operations.drain(fleet=False))
+    await asyncio.sleep(0.01)
+    assert not draining.done()
+    parts.letters_kept.set()
+    async with asyncio.timeout(60):
+        assert await draining == "nothing is held"
 
 
 async def test_drain_without_a_connection_waits_for_jobs_in_progress(parts):

@@ -86,6 +86,13 @@ def test_loop_is_located_beside_dc_offsets_and_spurs(lines, period):
     assert_located(builtin().request(capture(loop(lines, period) + spurs)), period)
 
 
+@pytest.mark.parametrize(("chips", "snr_db"), [(127, 5), (255, -4)])
+def test_real_code_is_not_taken_for_swapped_i_and_q(chips, snr_db):
+    """Such a code equals its mirror image, which the ordinary search happens to detect better at these offsets."""
+    iq = loop(code(chips), 2 * chips, offsets_hz=[300, -200, 700, -1000], snr_db=snr_db)
+    assert_located(builtin().request(capture(iq)), 2 * chips)
+
+
 def test_stated_band_and_clock_errors_apply_to_a_loop():
     """A known clock error of several periods is removed, and only the lines in the band are used."""
     errors_s = np.array([0, 200.4e-6, 0, -3e-6])

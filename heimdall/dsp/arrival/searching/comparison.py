@@ -76,7 +76,7 @@ any side lobe of the correlation.
 """
 _SAME_PEAK: Final = 0.25
 """Largest difference between two lags on the same correlation peak, in units of 1/bandwidth."""
-_MIRROR_GAIN: Final = 1.5
+MIRROR_GAIN: Final = 1.5
 """Threshold for detecting swapped I and Q: the factor by which swapping them back must raise the coherence.
 
 The factor is well above 1, because an AM signal at the centre frequency is equally coherent with and without a swap.
@@ -288,7 +288,7 @@ class Comparison:
         both = np.concatenate([iq[[reference, *rows]], iq[rows].conj()])
         found = self._prepared(proposal, both).detect(0, self._spec.false_alarm)
         plain, mirrored = found.coherence[1:].reshape(2, -1)
-        better = found.heard[1 + len(rows) :] & (mirrored > _MIRROR_GAIN * plain)
+        better = found.heard[1 + len(rows) :] & (mirrored > MIRROR_GAIN * plain)
         return [row for row, is_better in zip(rows, better, strict=True) if is_better]
 
     def far_lags_s(self, proposal: Proposal, reference: int, rows: list[int]) -> dict[int, float]:

@@ -71,15 +71,8 @@ class Mix:
 
     @property
     def batch_s(self):
-        """The time that the scheduler allows an urgent batch on the slowest machine.
-
-        It is that of three lone jobs. With a window, it is at least that of a batch with 95 % of the full throughput.
-        """
-        seconds = 3 * (self.fixed_s + self.mean_job_s)
-        if self.window_s is not None:
-            computing_share = 0.95 * 32 * self.mean_job_s / (self.fixed_s + 32 * self.mean_job_s)
-            seconds = max(seconds, self.fixed_s / (1 - computing_share))
-        return seconds / min(self.speeds)
+        """The time that the scheduler allows an urgent batch on the slowest machine: that of three lone jobs."""
+        return 3 * (self.fixed_s + self.mean_job_s) / min(self.speeds)
 
     @property
     def timeout_s(self):

@@ -41,6 +41,11 @@ A model with a high fixed cost per run, as on a GPU, then keeps about four fifth
 """
 _WINDOW_THROUGHPUT: Final = 0.95
 """Share of full batches' throughput that short ones must keep if there is a window, which is set to gain throughput."""
+_BATCHES_PER_TIMEOUT: Final = 6
+"""Batches that must fit into the shortest timeout, even if that costs more throughput.
+
+A job waits for two batches and runs in a third, and normal jobs may take half of the processor.
+"""
 _BURST_S: Final = 0.25
 """Jobs that arrive within this time are one burst and no backlog, even if the window is shorter."""
 _BACKLOG_MEMORY_S: Final = 60.0
@@ -322,8 +327,7 @@ class UrgentLane(Lane[Item]):
     def _note_backlog(self, now: float) -> None:
         """Record the time if the newest job finds more than a full batch of urgent jobs from before its window."""
         window_start = max(ticket.arrival for ticket in self) - max(self.policy.max_wait, _BURST_S)
-        held = chain(self, *(batch.tickets for batch in self.computing))
-        if sum(ticket.urgent and ticket.arrival < window_start for ticket in held) > self.policy.max_batch_size:
+        if sum(ticket.arrival < window_start for ticket in self._held()) > self.policy.max_batch_size:
             self.backlog_at = now
 
     def _next_size(self, now: float) -> int:
@@ -340,10 +344,21 @@ class UrgentLane(Lane[Item]):
             return full
         size = min(full, cost.jobs_within(slice_s))
         if has_window:
-            size = max(size, cost.jobs_keeping(_WINDOW_THROUGHPUT, of_jobs=full))
+            size = max(size, self._efficient_size())
         if cost.is_guess and size > _FIRST_SIZE:
             return 0 if max(computing, default=1) > 1 else _FIRST_SIZE
         return max(1, size // DISTINCT_SIZE_RATIO) if cost.lacks_varied_sizes([size, *computing]) else size
+
+    def _efficient_size(self) -> int:
+        """Return the size that keeps nearly the throughput of full batches, as far as the callers' timeouts allow."""
+        size = self.cost.jobs_keeping(_WINDOW_THROUGHPUT, of_jobs=self.policy.max_batch_size)
+        timeout_s = min(ticket.deadline - ticket.arrival for ticket in self._held())
+        return size if timeout_s == math.inf else min(size, self.cost.jobs_within(timeout_s / _BATCHES_PER_TIMEOUT))
+
+    def _held(self) -> Iterator[Ticket[Item]]:
+        """Yield the urgent jobs that wait or are being computed."""
+        tickets = chain(self, *(batch.tickets for batch in self.computing))
+        return (ticket for ticket in tickets if ticket.urgent)
 
     def _forecast(self, now: float) -> "_Forecast":
         busy_s = 0.0

@@ -289,6 +289,18 @@ def test_backlog_does_not_cost_the_throughput_for_which_the_window_was_set(seed)
     assert p95(calls[-500:]) < 2
 
 
+def test_batches_with_a_window_are_short_enough_for_the_shortest_timeout():
+    """With batches that keep 95 % of the throughput, half of the modest caller's calls would fail."""
+    modest = []
+    for seed in range(8):
+        world = Simulation(Model(0.1, fixed_s=0.3), seed, window_s=0.02)
+        for _ in range(80):
+            world.keep_calling(60, "greedy")
+        modest += world.offer(1, 20, 60, timeout=4.0, caller="modest")
+        world.run()
+    assert sum(call.waited == math.inf for call in modest) < 0.1 * len(modest)
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_steady_jobs_of_both_priorities_share_their_runs(seed):
     """On one device, two lanes would each pay the fixed cost, and the calls would be late."""

@@ -95,11 +95,15 @@ class DeadLetterSender:
 
     def retry(self, letters: Sequence[DeadLetter]) -> list[Message]:
         """Offer letters again in the background. Return the jobs that are then acknowledged here, not by the caller."""
+        held = sum(waiting.is_held for waiting in self._waiting)
+        acknowledged_bytes = sum(len(waiting.job.body) for waiting in self._waiting if not waiting.is_held)
         for letter in letters:
-            held = sum(waiting.is_held for waiting in self._waiting)
-            in_memory = sum(len(each.job.body) for each in (*self._waiting, letter) if not each.is_held)
             has_slot = held < int(_HELD_SHARE * letter.session.prefetch_in_use)
-            letter.is_held = has_slot or in_memory > _MAX_ACKNOWLEDGED_BYTES
+            letter.is_held = has_slot or acknowledged_bytes + len(letter.job.body) > _MAX_ACKNOWLEDGED_BYTES
+            if letter.is_held:
+                held += 1
+            else:
+                acknowledged_bytes += len(letter.job.body)
             self._waiting.append(letter)
         if self._waiting and (self._retrying is None or self._retrying.done()):
             self._retrying = asyncio.create_task(self._retry_waiting())

@@ -116,7 +116,7 @@ class Intake:
         self._batcher.put(ticket_of(delivery))
 
     async def _run(self, deliveries: Sequence[Delivery], batch: Batch[Delivery]) -> None:
-        has_expired_jobs = batch.work < len(deliveries)
+        has_expired_jobs = batch.jobs_left < len(deliveries)
         if has_expired_jobs:
             self._count_given_up(batch)
         try:

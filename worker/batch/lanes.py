@@ -3,7 +3,7 @@
 Normal jobs go in order of arrival, in batches as full as possible. Urgent jobs have callers who give up at a deadline,
 so their lane aims at goodput, the rate of answers that arrive in time:
 
-1. Callers take turns.
+1. Callers take turns (round robin).
 2. A caller's jobs go in order of arrival if all of them can be answered in time. Otherwise, those with the most time
    left go first. The others wait until they expire, which takes no computation.
 3. The work in flight is limited by time, because a job cannot overtake work that has started.
@@ -101,14 +101,14 @@ class Batch(Generic[Item]):
     """Jobs that run together. They report their progress here, so that later batches can start before they end.
 
     Attributes:
-        work: the number of jobs that it has yet to compute. At first, these are all that have not expired.
+        jobs_left: the number that it has yet to compute. At first, these are all that have not expired.
         computed_at: when it last computed a job.
     """
 
     tickets: Sequence[Ticket[Item]]
     lane: "Lane[Item]"
     started: float
-    work: int
+    jobs_left: int
     computed_at: float | None = None
 
     @property
@@ -132,9 +132,9 @@ class Batch(Generic[Item]):
         self.lane.cost.observe(run)
         self.lane.computed_at = self.computed_at = now
 
-    def finish_work(self, jobs: int) -> None:
+    def finish_jobs(self, jobs: int) -> None:
         """Record that so many of its jobs need no more computation."""
-        self.work = max(0, self.work - jobs)
+        self.jobs_left = max(0, self.jobs_left - jobs)
         if jobs and self.is_urgent:
             self.lane.on_room()
 
@@ -179,16 +179,16 @@ class Lane(Generic[Item]):
     @property
     def computing(self) -> list[Batch[Item]]:
         """The running batches that have jobs left to compute."""
-        return [batch for batch in self.running if batch.work]
+        return [batch for batch in self.running if batch.jobs_left]
 
     @property
     def in_flight_s(self) -> float:
         """The time that the running batches are expected to compute."""
-        return sum(self.cost.seconds(batch.work) for batch in self.computing)
+        return sum(self.cost.seconds(batch.jobs_left) for batch in self.computing)
 
     def start(self, tickets: Sequence[Ticket[Item]], now: float) -> Batch[Item]:
         """Record that these jobs start as a batch."""
-        batch = Batch(tickets, self, now, work=sum(ticket.deadline >= now for ticket in tickets))
+        batch = Batch(tickets, self, now, jobs_left=sum(ticket.deadline >= now for ticket in tickets))
         if not self.running and not self.background:
             self.progress_at = now
         self.running.append(batch)
@@ -305,11 +305,11 @@ class UrgentLane(Lane[Item]):
         tickets = self.policy.cut(deque(chosen + riding + expired), _SIZE)
         taken = set(tickets)
         for ticket in filter(taken.__contains__, chosen):
-            self._end_turn(_queue_of(ticket))
+            self._move_to_back(_queue_of(ticket))
         self.keep(lambda ticket: ticket not in taken)
         return tickets
 
-    def _end_turn(self, name: Hashable) -> None:
+    def _move_to_back(self, name: Hashable) -> None:
         """Move a caller's queue to the back."""
         self.queues[name] = self.queues.pop(name)
 
@@ -332,7 +332,7 @@ class UrgentLane(Lane[Item]):
 
     def _next_size(self, now: float) -> int:
         """Return how many jobs the next batch may have, or 0 if it should wait."""
-        cost, full, computing = self.cost, self.policy.max_batch_size, [batch.work for batch in self.computing]
+        cost, full, computing = self.cost, self.policy.max_batch_size, [batch.jobs_left for batch in self.computing]
         slice_s = max(_SLICE_S, _SLICE_LONE_JOBS * cost.seconds(1))
         is_quick, has_window = cost.seconds(full) <= _SLICE_S, not self.policy.eager
         if has_window and not is_quick:
@@ -367,27 +367,27 @@ class UrgentLane(Lane[Item]):
         return _Forecast(self.cost, now, busy_s + median_low(self.replies_s), self.policy.max_batch_size)
 
     def _choose(self, size: int, now: float) -> list[Ticket[Item]]:
-        """Return up to `size` jobs that should be computed next, in the order of their turns."""
+        """Return up to `size` jobs that should be computed next, in round-robin order."""
         forecast = self._forecast(now)
         queues = [[ticket for ticket in queue if ticket.deadline >= now] for queue in self.queues.values()]
         overloaded = {
             _queue_of(ticket)
-            for position, ticket in enumerate(_in_turns(queues), start=1)
+            for position, ticket in enumerate(_round_robin(queues), start=1)
             if forecast.needed_s(position) > forecast.left_s(ticket)
         }
         for queue in queues:
             if queue and _queue_of(queue[0]) in overloaded:
                 queue.sort(key=_DEADLINE, reverse=True)
-        turns = list(_in_turns(queues))
-        chosen = forecast.in_time(turns, size, cautious_for=overloaded)
-        is_complete = len(chosen) == min(size, len(turns))
+        candidates = list(_round_robin(queues))
+        chosen = forecast.in_time(candidates, size, cautious_for=overloaded)
+        is_complete = len(chosen) == min(size, len(candidates))
         # A batch that deadlines have cut short must still be worth its fixed cost. A lone job would not reveal that.
         if is_complete or (len(chosen) > 1 and self.cost.seconds(len(chosen)) >= 2 * self.cost.fixed_s):
             return chosen
         if self.computing:
             return []
         # An idle lane loses nothing by trying, and its estimates may be out of date.
-        return forecast.in_time(turns, size) or sorted(turns, key=_DEADLINE)[-1:]
+        return forecast.in_time(candidates, size) or sorted(candidates, key=_DEADLINE)[-1:]
 
 
 @dataclass(frozen=True, slots=True)
@@ -413,12 +413,12 @@ class _Forecast:
         return ticket.deadline - self.now - _REPLY_S
 
     def in_time(
-        self, turns: Iterable[Ticket[Item]], size: int, cautious_for: Container[Hashable] = ()
+        self, candidates: Iterable[Ticket[Item]], size: int, cautious_for: Container[Hashable] = ()
     ) -> list[Ticket[Item]]:
         """Return the first jobs, up to `size`, that would all be in time as one batch."""
         chosen: list[Ticket[Item]] = []
         allowed_s = math.inf  # The jobs of a batch are answered together, so the first deadline limits it.
-        for ticket in turns:
+        for ticket in candidates:
             needed_s = self.needed_s(len(chosen) + 1)
             if len(chosen) == size or needed_s > allowed_s:
                 break
@@ -440,6 +440,6 @@ def _queue_of(ticket: Ticket[Item]) -> Hashable:
     return ticket.caller, ticket.deadline == math.inf
 
 
-def _in_turns(queues: Iterable[Sequence[Ticket[Item]]]) -> Iterator[Ticket[Item]]:
+def _round_robin(queues: Iterable[Sequence[Ticket[Item]]]) -> Iterator[Ticket[Item]]:
     """Yield the first job of each queue, then the second of each, and so on."""
-    return (ticket for turn in zip_longest(*queues) for ticket in turn if ticket is not None)
+    return (ticket for row in zip_longest(*queues) for ticket in row if ticket is not None)

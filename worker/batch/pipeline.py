@@ -2,7 +2,7 @@
 
 Before it, `intake` checks each message's envelope, and `scheduler` decides which jobs form a `Batch`. Then:
 
-    step       turns                   into              with
+    step       input                   output            modules
     admit      Delivery                AdmittedJob       `admission`
     plan       AdmittedJob             JobGroup          `plan`
     compute    JobGroup                ComputedJob       `executor`, `answers`
@@ -240,7 +240,7 @@ class Pipeline:
             jobs = [job for job in jobs if job.version is not canary.version]
         cached = context.outputs.samples
         planned = _Plan(plan(jobs, cached, self._limits), plan(of_canary, cached, self._limits))
-        self._report_work(context.batch, planned)
+        self._report_jobs_left(context.batch, planned)
         self._time_runs(context, planned)
         return planned
 
@@ -249,7 +249,7 @@ class Pipeline:
         computed = await self._run_model(context, group)
         if context.canary:
             computed = await context.canary.complete(computed, partial(self._compute_handed_over, context))
-        context.batch.finish_work(_work_of(group))
+        context.batch.finish_jobs(_timed_jobs(group))
         return computed
 
     async def _answer(self, context: _Context, group: JobGroup, computed: Sequence[ComputedJob]) -> list[Answer]:
@@ -340,17 +340,17 @@ class Pipeline:
         return [computed[id(job)] for job in jobs]
 
     @staticmethod
-    def _report_work(batch: Batch[Delivery], planned: _Plan) -> None:
+    def _report_jobs_left(batch: Batch[Delivery], planned: _Plan) -> None:
         """Tell the scheduler how many jobs need computing."""
-        batch.work = sum(map(_work_of, planned.production)) + sum(map(_work_of, planned.canary))
-        if not batch.work:
+        batch.jobs_left = sum(map(_timed_jobs, planned.production)) + sum(map(_timed_jobs, planned.canary))
+        if not batch.jobs_left:
             batch.free_features_stage()
 
     def _time_runs(self, context: _Context, planned: _Plan) -> None:
         """Arrange that the scheduler learns how long each run has taken."""
         batch, parsing_s = context.batch, context.parsing_s
         # Runs that share a processor slow each other, and two versions differ in speed. So only one of them is timed.
-        timed = context.rollout.primary if any(map(_work_of, planned.production)) else context.rollout.canary
+        timed = context.rollout.primary if any(map(_timed_jobs, planned.production)) else context.rollout.canary
 
         def record(version: ModelVersion, run: RunCost) -> None:
             if version is timed and batch.is_in_flight:  # Large jobs and a slow canary say nothing about other jobs.
@@ -480,7 +480,7 @@ class Pipeline:
         return []
 
 
-def _work_of(group: JobGroup) -> int:
+def _timed_jobs(group: JobGroup) -> int:
     """Return the number of jobs for which the scheduler must allow time. Cached ones need none; large ones give way."""
     return len(group.jobs) if group.runs and not group.large else 0
 

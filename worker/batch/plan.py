@@ -17,8 +17,8 @@ from worker.rollout.versions import ModelVersion
 
 Waiting = TypeVar("Waiting")
 
-TURN_IQ: Final = 2_250_000
-"""Maximum number of IQ values processed in one time slice (a "turn") before other jobs may run.
+TIME_SLICE_IQ: Final = 2_250_000
+"""Maximum number of IQ values processed in one time slice before other jobs may run.
 
 This is about 30 ms of work. It fits a full batch of typical jobs, each with 7 receivers of 10,000 IQ values.
 """
@@ -161,7 +161,7 @@ def plan(jobs: Iterable[AdmittedJob], cached: Container[Sample], limits: Compute
 
 
 def _pack_jobs(jobs: Iterable[AdmittedJob], max_samples: int) -> Iterator[list[AdmittedJob]]:
-    """Group jobs so that each group has at most `max_samples` batch items and `TURN_IQ` IQ values.
+    """Group jobs so that each group has at most `max_samples` batch items and `TIME_SLICE_IQ` IQ values.
 
     A job that exceeds either limit forms a group by itself.
     """
@@ -169,7 +169,7 @@ def _pack_jobs(jobs: Iterable[AdmittedJob], max_samples: int) -> Iterator[list[A
     samples = iq = 0
     for job in jobs:
         job_iq = sum(map(_IQ_COUNT, job.samples))
-        if group and (samples + len(job.samples) > max_samples or iq + job_iq > TURN_IQ):
+        if group and (samples + len(job.samples) > max_samples or iq + job_iq > TIME_SLICE_IQ):
             yield group
             group, samples, iq = [], 0, 0
         group.append(job)
@@ -198,15 +198,19 @@ def _plan_group(jobs: Sequence[AdmittedJob], cached: Container[Sample], limits: 
             samples_by_kind.setdefault((job.version, features.shape_key(sample.length)), []).append(sample)
             count, iq = count + 1, iq + sample.iq_count
     runs = [run for kind, samples in samples_by_kind.items() for run in _plan_runs(kind, samples, limits)]
-    large = count > limits.max_batch_size or iq > TURN_IQ or sum(run.memory_bytes for run in runs) > limits.memory_bytes
+    large = (
+        count > limits.max_batch_size
+        or iq > TIME_SLICE_IQ
+        or sum(run.memory_bytes for run in runs) > limits.memory_bytes
+    )
     return JobGroup(jobs, runs, oversized, large)
 
 
 def _plan_runs(kind: RunKind, samples: Sequence[Sample], limits: ComputeLimits) -> Iterator[PlannedRun]:
     """Split batch items that have the same model version and feature shape into inference runs.
 
-    The size of a run is limited by `TURN_IQ`, so that other jobs do not wait long, and by the memory that must remain
-    for concurrent runs.
+    The size of a run is limited by `TIME_SLICE_IQ`, so that other jobs do not wait long, and by the memory that must
+    remain for concurrent runs.
     """
     version, shape = kind
     iq_counts = list(map(_IQ_COUNT, samples))
@@ -214,7 +218,7 @@ def _plan_runs(kind: RunKind, samples: Sequence[Sample], limits: ComputeLimits) 
     tensor_bytes = _TENSOR_COPIES * version.model.plan.item_bytes(samples[0].length)
     fitting = (limits.memory_bytes // _RUNS_AT_ONCE - decoding_bytes) // max(1, tensor_bytes)
     capacity = max(1, min(version.model.contract.limited(limits.max_batch_size), fitting))
-    for time_slice in split(iq_counts, TURN_IQ):
+    for time_slice in split(iq_counts, TIME_SLICE_IQ):
         for start in time_slice[::capacity]:
             run_samples = samples[start : min(start + capacity, time_slice.stop)]
             yield PlannedRun(version, shape, run_samples, capacity, decoding_bytes + len(run_samples) * tensor_bytes)

@@ -109,9 +109,9 @@ class Simulation:
 
     def _start(self, batch):
         done = self.now
-        if batch.work:
-            self.batch_sizes.append(batch.work)
-            seconds = (self.model.fixed_s + batch.work * self.model.job_s) * self.random.uniform(0.8, 1.2)
+        if batch.jobs_left:
+            self.batch_sizes.append(batch.jobs_left)
+            seconds = (self.model.fixed_s + batch.jobs_left * self.model.job_s) * self.random.uniform(0.8, 1.2)
             done = self._model_free_at = max(self.now, self._model_free_at) + seconds
             self.at(done, lambda: self._computed(batch, seconds))
         self.at(self.now + 0.001, batch.free_features_stage)
@@ -122,8 +122,8 @@ class Simulation:
         self.at(done + ROUND_TRIPS_S, lambda: batch.lane.end(batch, self.now))
 
     def _computed(self, batch, seconds):
-        batch.record_run(RunCost(batch.work, seconds), self.now)
-        batch.finish_work(batch.work)
+        batch.record_run(RunCost(batch.jobs_left, seconds), self.now)
+        batch.finish_jobs(batch.jobs_left)
 
     def _settle(self, call, then, is_computed):
         call.ended, call.computed = self.now, is_computed

@@ -705,13 +705,13 @@ async def test_batch_keeps_its_place_in_flight_while_anything_but_the_canarys_ru
 async def test_only_computed_jobs_are_timed_and_count_as_work(line, good):
     """A rejected job takes no time of the model, and no job does while its reply is sent."""
     runs, batch = [], in_flight()
-    line.pipeline._on_run = lambda run: runs.append((run.jobs, batch.work, 0 < run.least_each_s < math.inf))
+    line.pipeline._on_run = lambda run: runs.append((run.jobs, batch.jobs_left, 0 < run.least_each_s < math.inf))
     line.models.replace(Rollout(good))
     messages = [sigmf_message(1, message_id=name) for name in names(2)] + [
         sigmf_message(1, message_id="bad", body=b"x")
     ]
     await line.pipeline.run([delivered(message, line.session) for message in messages], batch)
-    assert (runs, batch.work) == ([(2, 2, True)], 0)
+    assert (runs, batch.jobs_left) == ([(2, 2, True)], 0)
 
 
 async def test_production_is_answered_while_the_canary_still_computes_jobs_of_the_same_batch(line, good, folder):

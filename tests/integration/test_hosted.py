@@ -26,7 +26,6 @@ from worker.stack import rabbitmq
 from worker.stack.rabbit_node import Programs, scripts
 
 LIMIT_BYTES = 65_536
-SMALL_QUEUE = {"dead_max_bytes": 1 << 20}
 
 
 @pytest.fixture(autouse=True)

@@ -192,9 +192,8 @@ def adjustable_worker(world: World, workers: int = 1, **settings: str) -> tuple[
     """Start workers. Return the first, and a function that sets how many seconds more their model needs per job."""
     file = world.directory / f"job-s-{len(world.fleets)}"
     file.write_text("0")
-    return world.fleet(workers, env={injection.SLOW: str(file)} | settings)[0], lambda job_s: file.write_text(
-        str(job_s)
-    )
+    first, *_ = world.fleet(workers, env={injection.SLOW: str(file)} | settings)
+    return first, lambda job_s: file.write_text(str(job_s))
 
 
 @cache

@@ -97,6 +97,7 @@ async def test_letters_wait_for_a_queue_that_refuses_briefly_and_stop_no_other_j
             kept.add(letter.headers.get("heimdall-job-id"))
 
         await (await jobs.channel.get_queue(DEAD)).consume(keep, no_ack=True)
+        await worker.service._dead_letters.drain()  # A consumer can get a letter before the worker gets its confirm.
         await until(lambda: kept >= {f"bad-{number}" for number in range(12)} and not worker.service._broker.held)
         assert not worker.logged("broker.lost") + worker.logged("dead_letter.not_kept")
         assert await worker.metric("heimdall_dead_letters_total") == 12
@@ -133,10 +134,9 @@ async def test_queue_that_takes_a_letter_now_and_then_counts_as_refusing(own_sta
             await dead.get(no_ack=True, fail=False)
             for _ in range(3):
                 await jobs.locate(b"odd", job_id=f"bad-{next(numbers)}")
-            return worker.logged("dead_letter.not_kept")
+            return await worker.metric("heimdall_dead_letters_total") > 0 and worker.logged("dead_letter.not_kept")
 
         await until(is_reported_although_letters_leave)
-        assert await worker.metric("heimdall_dead_letters_total") > 0
 
 
 @pytest.mark.parametrize(

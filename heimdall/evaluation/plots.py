@@ -10,6 +10,7 @@ from heimdall.errors import CaptureError, HeimdallError
 from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.report import Evaluation
 from heimdall.evaluation.scoring import Array
+from heimdall.geo.ellipse import chi_square_scale
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -134,7 +135,7 @@ def _draw_lines(axes: "Axes", lines: Array, colour: str, width: float) -> None:
 
 def _rings(fix: Array, covariance_m2: Array) -> Array:
     """Return the outline of each fix's ellipse in metres, as k·L·[cos t, sin t] with L the Cholesky factor."""
-    k = np.sqrt(-2 * np.log1p(-_ELLIPSE))
+    k = chi_square_scale(_ELLIPSE)
     circle = np.stack([np.cos(_RING), np.sin(_RING)])
     return np.asarray(fix[:, np.newaxis] + k * np.swapaxes(np.linalg.cholesky(covariance_m2) @ circle, 1, 2))
 

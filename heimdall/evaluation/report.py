@@ -19,6 +19,7 @@ from heimdall.errors import CaptureError
 from heimdall.evaluation.intervals import Estimate, Rows, bootstrap, resampled_blocks, wilson
 from heimdall.evaluation.scenes import FailedScene, LocatedScene, Scene, blocks_of, scores_of
 from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
+from heimdall.geo.ellipse import chi_square_scale
 from heimdall.support.whole_files import write_whole
 from heimdall.wire.text import printable
 from heimdall.wire.validation import explain
@@ -101,7 +102,7 @@ def _estimates(scores: Scores, fixes: Sequence[LocatedScene]) -> tuple[dict[str,
 
 def _covering_sigmas_m(scores: Scores, fixes: Sequence[LocatedScene]) -> NDArray[np.float64]:
     """Return, for each fix, the smallest sigma whose circle at `_CALIBRATED_AT` would contain the ground truth."""
-    variances_m2 = scores.error_m**2 / (-2 * math.log1p(-_CALIBRATED_AT))
+    variances_m2 = np.square(scores.error_m / chi_square_scale(_CALIBRATED_AT))
     of_truth_m2 = np.square([scene.truth_sigma_m for scene in fixes])  # Scoring adds it again.
     return np.asarray(np.sqrt(np.maximum(variances_m2 - of_truth_m2, 0.0)))
 

@@ -1,5 +1,6 @@
 """The `receivers` section of a model contract, which defines which receivers the model accepts."""
 
+from collections import Counter
 from typing import Literal, Self
 
 from pydantic import Field, model_validator
@@ -25,8 +26,8 @@ class Slots(Document):
     @model_validator(mode="after")
     def _consistent(self) -> Self:
         ids = [slot.id for slot in self.slots]
-        if len(set(ids)) != len(ids):
-            raise ValueError("two slots have the same id")
+        if repeated := [name for name, count in Counter(ids).items() if count > 1]:
+            raise ValueError(f"two slots have the same id {repeated[0]!r}")
         if self.min_present > len(ids):
             raise ValueError(f"min_present {self.min_present} is more than the {len(ids)} slots")
         return self

@@ -2,7 +2,7 @@
 
 By Little's law, a new job waits for the gateway's unanswered jobs divided by the rate of replies. That rate is only
 measured while jobs are waiting, because idle workers would seem slow. A wrong refusal does more harm than a late
-answer, so refusals begin only when even the most hopeful reading is too late. From then on, they leave a margin.
+answer, so refusals begin only when even the highest plausible rate is too low. From then on, they leave a margin.
 
 This module does no I/O, and reads no clock. All times are seconds on one monotonic clock.
 """
@@ -165,7 +165,7 @@ class Backlog:
         if now < caller.overloaded_until and _MARGIN * patience_s <= caller.refused_patience_s:
             allowed_s, rate = _MARGIN * patience_s, self._rate_since(caller.answered_sent_at)
         else:
-            allowed_s, rate = patience_s, self._hopeful_rate(caller, patience_s, now)
+            allowed_s, rate = patience_s, self._highest_rate(caller, patience_s, now)
         counts = [len(each.jobs) for each in self._callers.values() if each.jobs]
         excess_s = (sum(counts) + 1) / rate - allowed_s
         # A caller within its equal share does not pay for the flood of another.
@@ -229,7 +229,7 @@ class Backlog:
         seconds = self._replies_at[-1] - start
         return (len(self._replies_at) - bisect_right(self._replies_at, start)) / seconds if seconds > 0 else math.inf
 
-    def _hopeful_rate(self, caller: _Caller, patience_s: float, now: float) -> float:
+    def _highest_rate(self, caller: _Caller, patience_s: float, now: float) -> float:
         """Return the highest rate that the replies allow, or infinity until the caller's jobs have waited a while."""
         waiting_since = max(caller.oldest_sent_at, caller.answered_sent_at, self._resumed_at)
         if self._replies_at[-1] - waiting_since < max(_EVIDENCE_S, _EVIDENCE_SHARE * patience_s):

@@ -105,7 +105,7 @@ class Scatter:
         self._heard.update(arrival.id for arrival in residuals.arrivals)
 
     def contradictions(self) -> list[Contradiction]:
-        """Return the significant mismatches between the residuals and the sigma: a steady error first, then scatter."""
+        """Return the ways in which the residuals contradict the stated sigma. A steady error comes before scatter."""
         faulty = self._faulty()
         misfits = (each.without(each.left_out) if each.left_out & faulty else each.of_all for each in self._sample)
         scatter = self._scatter(misfits)

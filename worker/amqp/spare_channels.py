@@ -33,7 +33,7 @@ _MAX_SPARE_CHANNELS: Final = 32
 
 
 class Overflow:
-    """Publishes messages whose destination's window is full, with a further window on each spare channel.
+    """Publishes on spare channels when too many messages to one destination are still unconfirmed.
 
     A subscriber's queue on a dead node stays bound until the node returns. Without this, the healthy subscribers would
     get only one window of events each time that the broker gives up on that queue.

@@ -105,7 +105,7 @@ class Score(NamedTuple):
 
 
 class Pair(NamedTuple):
-    """The accuracy of the production model's fix and the canary model's fix for the same transmission.
+    """The scores of two fixes for one transmission: production's and the canary's.
 
     Attributes:
         place_m: the true position, in Cartesian coordinates.

@@ -62,8 +62,9 @@ def memory(driver: webdriver.Chrome) -> dict[str, float]:
 def counts(driver: webdriver.Chrome) -> dict[str, int]:
     """Return the page's counts of receivers, sessions, fixes and ellipses. Counts not yet reported are 0."""
     text: str = driver.execute_script("return document.querySelector('.map-counts')?.textContent ?? ''")
-    counts = {name: int(count) for count, name in (part.split() for part in text.split(" · ") if part)}
-    return {"receivers": 0, "sessions": 0, "fixes": 0, "ellipses": 0} | counts
+    names = ("receivers", "sessions", "fixes", "ellipses")
+    shown = [int(part.split()[0]) for part in text.split(" · ")] if text else [0] * len(names)
+    return dict(zip(names, shown, strict=True))
 
 
 def results_shown(driver: webdriver.Chrome) -> int | None:

@@ -18,6 +18,7 @@ const SELECTED = { weight: 3, opacity: 0.9, fillOpacity: 0.1 };
 
 // Fixes without a session are kept apart by their publisher, so their rows need its name.
 const nameOf = (session) => session.name || (session.publisher ? `(no session) of ${session.publisher}` : "(no session)");
+const counted = (count, one, several) => `${count} ${count === 1 ? one : several}`;
 
 export default {
   template: `
@@ -443,7 +444,10 @@ export default {
         addRow(table, "Position", `${at[0].toFixed(6)}° ${at[1].toFixed(6)}°`);
         if (altitude_m !== null) addRow(table, "Altitude", `${altitude_m} m`);
         const marker = L.marker(at, { icon, title: `Receiver ${id}`, zIndexOffset: -1000 }).bindPopup(table);
-        marker.bindTooltip(label, { permanent: places.length <= 40, direction: "right", offset: [6, 0], className: "receiver-name" });
+        // Names that are always shown lie beneath the fixes, so that they hide none.
+        const permanent = places.length <= 40;
+        const pane = permanent ? "places" : "tooltipPane";
+        marker.bindTooltip(label, { permanent, pane, direction: "right", offset: [6, 0], className: "receiver-name" });
         return marker.addTo(this.own.map);
       });
       this.thinReceiverNames();
@@ -640,8 +644,12 @@ export default {
       const shown = [...this.drawn().values()].map((session) => session.shown().length);
       let ellipses = 0;
       for (const fix of rings.keys()) ellipses += fix.rings.length + (fix.second ? 1 : 0);
-      const all = { receivers: receivers.length, sessions: shown.filter(Boolean).length, fixes: shown.reduce((sum, count) => sum + count, 0), ellipses };
-      this.counts = Object.entries(all).map(([name, count]) => `${count} ${name}`).join(" · ");
+      this.counts = [
+        counted(receivers.length, "receiver", "receivers"),
+        counted(shown.filter(Boolean).length, "session", "sessions"),
+        counted(shown.reduce((sum, count) => sum + count, 0), "fix", "fixes"),
+        counted(ellipses, "ellipse", "ellipses"),
+      ].join(" · ");
     },
 
     // --- Every second -----------------------------------------------------------------------------------------------

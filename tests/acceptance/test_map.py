@@ -553,6 +553,17 @@ async def test_receivers_with_the_same_name_keep_their_own_positions_on_the_map(
 
 
 @pytest.mark.slow
+async def test_one_fix_is_counted_in_the_singular_and_drawn_over_the_receivers_names(page: Page, events: Teller):
+    """On a small screen, names and fixes often share a spot."""
+    page.show_only("single")
+    receiver = {"id": "mast", "geolocation": {"type": "Point", "coordinates": [7.5, 45.0]}}
+    await events.locate("only", session_id="single", receivers_used=[receiver])
+    page.until_contains(".map-counts", " 1 session · 1 fix · ")
+    layer = "return Number(getComputedStyle(document.querySelector(arguments[0]).closest('.leaflet-pane')).zIndex)"
+    assert page.driver.execute_script(layer, ".receiver-name") < page.driver.execute_script(layer, ".fix-canvas")
+
+
+@pytest.mark.slow
 async def test_track_and_alternative_position_are_drawn(page: Page, events: Teller) -> None:
     """A track and a fix's alternative position each get an ellipse.
 

@@ -119,7 +119,7 @@ def _channels() -> Document:
             "messages": _refs(["controlReply"]),
         },
         "dead": _exchange(DEAD, "direct", DEAD_ROUTING_KEY, ["deadLetter"], "Jobs that failed, for a person to read."),
-        "deadLetters": _queue(DEAD, ["deadLetter"], "Failed jobs. A full queue drops the oldest."),
+        "deadLetters": _queue(DEAD, ["deadLetter"], "Failed jobs. By default, a full queue drops the oldest."),
         "unrouted": _queue(UNROUTED, ["jobSigmf", "jobJson"], "Jobs whose routing key no deployment serves."),
     }
 

@@ -134,7 +134,7 @@ channels:
         bindingVersion: 0.3.0
   deadLetters:
     address: heimdall.dead
-    description: Failed jobs. A full queue drops the oldest.
+    description: Failed jobs. By default, a full queue drops the oldest.
     messages:
       deadLetter:
         $ref: '#/components/messages/deadLetter'

@@ -8,6 +8,8 @@ import json
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
+from statistics import median
+from textwrap import fill
 from typing import Any, Final
 
 from docs.markers import replaced
@@ -24,17 +26,13 @@ MODELS: Final = {
     "resnet_int8": "quantised ResNet-18",
 }
 """The published runs of `make load`: its default, and three workloads. The model of `narrow` is nearly free."""
+RUNS: Final = 3
+"""Number of runs whose median is published. Runs on a shared machine differ too much to rely on one."""
 _BURST: Final = "queue, SigMF"
-_HTTP_BURST: Final = "gateway, JSON"
 _BACKLOG: Final = "behind 1,500 jobs"
 _UNMEASURED: Final = "not measured"
-_LATENCY: Final = "[latency](docs/benchmarks.md#the-promised-latency)"
-_THROUGHPUT: Final = {
-    "arrivals": "built-in model, 5 timestamps",
-    "builtin": "built-in model, IQ of 7 receivers",
-    "resnet": "ResNet-18",
-    "resnet_int8": "quantised ResNet-18",
-}
+_PAGE_WIDTH: Final = 120
+_THROUGHPUT: Final = {"builtin": "the built-in model and seven receivers", "resnet": "ResNet-18"}
 
 Figures = Mapping[str, Any]
 
@@ -65,77 +63,78 @@ def missed(case: Figures) -> list[str]:
     return [name for name, limit_ms in PROMISED_MS.items() if case[name] >= limit_ms]
 
 
+def _medians(series: Figures, name: str) -> Figures | None:
+    """Return the median of each figure of a case over a model's runs, or None if that case was not run."""
+    if name not in series["runs"][0]:
+        return None
+    return {figure: median(run[name][figure] for run in series["runs"]) for figure in (*PROMISED_MS, "requests")}
+
+
+def _cores_needed(series: Figures, case: Figures) -> int:
+    """Extrapolate the cores that would keep the promise. A burst keeps all of them busy."""
+    excess = max(case[figure] / limit_ms for figure, limit_ms in PROMISED_MS.items())
+    return int(math.floor(series["cores"] * excess) + 1 if missed(case) else series["cores"])
+
+
 def _headlines(figures: Figures) -> str:
     load, throughput, accuracy = figures["load"], figures["throughput"], figures["accuracy"]
-    backlog = load["scene"]["cases"][_BACKLOG]
-    http = load.get("narrow", {}).get("cases", {}).get(_HTTP_BURST)
-    rows = [
-        (f"100 JSON requests at once to the gateway: {MODELS['narrow']}", _verdict(http), _LATENCY),
-        *(
-            (f"100 requests at once: {name}", _verdict(load.get(model, {}).get("cases", {}).get(_BURST)), _LATENCY)
-            for model, name in MODELS.items()
-        ),
-        (f"{backlog['requests']} requests {_BACKLOG}, on RabbitMQ 4: built-in model", _verdict(backlog), _LATENCY),
-        *(
-            (
-                f"Throughput: {name}",
-                f"{throughput[key]['jobs_per_s']:,} jobs/s",
-                "[throughput](docs/benchmarks.md#method)",
-            )
-            for key, name in _THROUGHPUT.items()
-        ),
-        ("Median error: 60 simulated transmitters", f"{accuracy['demo_m']} m", "[demo](examples/README.md)"),
-        (
-            "Error: real recordings of DCF77, a good case",
-            f"{accuracy['dcf77_km']} km",
-            "[accuracy](docs/builtin-model.md#accuracy)",
-        ),
-    ]
+    rows = [(name, *_verdict(load[model])) for model, name in MODELS.items()]
+    table = _table(("model", "P95 of 100 requests at once", "promise", "cores that keep it"), rows)
     of_latency, of_throughput = _machines(load.values()), _machines(throughput[key] for key in _THROUGHPUT)
-    measured = f"Speed was measured on {of_latency}"
-    if of_latency != of_throughput:
-        measured = f"Latency was measured on {of_latency}, and throughput on {of_throughput}"
-    table = _table(("what was measured", "figure", "method"), rows)
-    return f"{table}\n{measured}.\nThe servers and the callers shared those cores.\n"
+    rates = [f"{throughput[key]['jobs_per_s']:,} jobs/s with {name}" for key, name in _THROUGHPUT.items()]
+    speed = (
+        f"Each latency is the median of {RUNS} runs on {of_latency}, which also ran the servers and the callers. "
+        f"On {'those cores' if of_throughput == of_latency else of_throughput}, the throughput is "
+        f"{', and '.join(rates)}."
+    )
+    errors = (
+        f"The median error of the [demo](examples/README.md)'s simulated transmitters is {accuracy['demo_m']} m. Real "
+        f"recordings of DCF77, a good case, are located {accuracy['dcf77_km']} km "
+        "[from the transmitter](docs/builtin-model.md#accuracy)."
+    )
+    return "\n".join([table, *(fill(text, _PAGE_WIDTH, break_on_hyphens=False) + "\n" for text in (speed, errors))])
 
 
-def _machines(runs: Iterable[Figures]) -> str:
-    return " and ".join(dict.fromkeys(f"{run['cores']} cores ({run['processor']})" for run in runs))
+def _machines(series: Iterable[Figures]) -> str:
+    return " and ".join(dict.fromkeys(f"{each['cores']} cores ({each['processor']})" for each in series))
 
 
-def _verdict(case: Figures | None) -> str:
-    if case is None:
-        return _UNMEASURED
+def _verdict(series: Figures) -> tuple[str, str, str]:
+    """Return the README's cells for a model: its P95, whether it keeps the promise, and on how many cores it does."""
+    if (case := _medians(series, _BURST)) is None:
+        return _UNMEASURED, "", ""
     late = missed(case)
-    shown = ["P95"] if "P95" in late else ["P95", *late]
-    return f"**{'missed' if late else 'kept'}**: " + ", ".join(f"{name} {case[name]:,.0f} ms" for name in shown)
+    cause = "" if "P95" in late else "".join(f", {name} {case[name]:,.0f} ms" for name in late)
+    cores = _cores_needed(series, case)
+    return f"{case['P95']:,.0f} ms", f"**missed**{cause}" if late else "kept", f"about {cores}" if late else str(cores)
 
 
 def _latencies(load: Figures) -> str:
-    runs = {name: load[model] for model, name in MODELS.items() if model in load}
+    models = {name: load[model] for model, name in MODELS.items()}
+    cases = dict.fromkeys(case for series in models.values() for case in series["runs"][0])
     rows = []
-    for case in dict.fromkeys(case for run in runs.values() for case in run["cases"]):
-        requests = dict.fromkeys(f"{run['cases'][case]['requests']:,}" for run in runs.values() if case in run["cases"])
-        rows.append((case, " or ".join(requests), *(_cell(run, case) for run in runs.values())))
+    for case in cases:
+        medians = filter(None, (_medians(series, case) for series in models.values()))
+        requests = " or ".join(dict.fromkeys(f"{each['requests']:,}" for each in medians))
+        rows.append((case, requests, *(_cell(series, case) for series in models.values())))
     settings = dict.fromkeys(
-        f"Heimdall {run['release']} and RabbitMQ {run['rabbitmq']}, on {run['cores']} cores ({run['processor']})"
-        for run in runs.values()
+        f"Heimdall {series['release']} and RabbitMQ {series['rabbitmq']}, on {_machines([series])}"
+        for series in models.values()
     )
-    table = _table(("mean / P95 / P99, ms", "requests", *runs), rows)
+    table = _table(("mean / P95 (its range) / P99, ms", "requests per run", *models), rows)
     return f"{table}\nAll requests succeeded. Measured with {'; '.join(settings)}.\n"
 
 
-def _cell(run: Figures, name: str) -> str:
-    if name not in run["cases"]:
+def _cell(series: Figures, name: str) -> str:
+    if (case := _medians(series, name)) is None:
         return _UNMEASURED
-    case = run["cases"][name]
-    latencies = " / ".join(f"{case[figure]:,.0f}" for figure in PROMISED_MS)
+    p95s = [run[name]["P95"] for run in series["runs"]]
+    latencies = f"{case['mean']:,.0f} / {case['P95']:,.0f} ({min(p95s):,.0f} to {max(p95s):,.0f}) / {case['P99']:,.0f}"
     if not missed(case):
         return f"{latencies}: kept"
     if name == _BACKLOG:  # These calls come one by one, so the extrapolation for a burst does not apply.
         return f"{latencies}: missed"
-    excess = max(case[figure] / limit_ms for figure, limit_ms in PROMISED_MS.items())
-    return f"{latencies}: needs {math.floor(run['cores'] * excess) + 1} cores"
+    return f"{latencies}: needs {_cores_needed(series, case)} cores"
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

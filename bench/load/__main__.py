@@ -1,7 +1,8 @@
 """`make load`: time 100 concurrent requests, and callers behind a backlog, against the promised latency.
 
 The exit code is 0 if every case keeps the promise, 1 if one does not, and 2 for a wrong option.
-With `--publish`, it is 1 only if a request failed, in which case nothing is published.
+With `--publish`, everything is run three times. The exit code is then 1 only if a request failed, in which case
+nothing is published.
 """
 
 import argparse
@@ -14,7 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import aiohttp
 import numpy as np
@@ -37,6 +38,18 @@ _DEFAULT_RUN: Final = "scene"
 TOKEN_VARIABLE: Final = "HEIMDALL_GATEWAY_TOKEN"  # noqa: S105 - the name of a variable
 
 
+class Run(NamedTuple):
+    """The calls of each case, and the broker's version if it is to be published."""
+
+    cases: Mapping[str, Sequence[Call]]
+    rabbitmq: str
+
+    @property
+    def missed(self) -> int:
+        """The number of cases that miss the promise."""
+        return sum(not judged(calls)[1] for calls in self.cases.values())
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     """Run all cases, print a table, and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m bench.load", description=__doc__)
@@ -53,7 +66,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--amqp-url", help="test this deployment instead of starting `heimdall up`")
     parser.add_argument("--gateway-url", help=f"that deployment's gateway; a token is read from {TOKEN_VARIABLE}")
     parser.add_argument("--rounds", type=int, default=3, help="bursts per case; default 3")
-    parser.add_argument("--publish", action="store_true", help="write the figures into the manual and README.md")
+    parser.add_argument(
+        "--publish", action="store_true", help="write the medians of three runs into the manual and README.md"
+    )
     options = parser.parse_args(argv)
     is_own = options.model or options.recording or options.amqp_url
     if options.publish and (is_own or (options.workload or _DEFAULT_RUN) not in measured.MODELS):
@@ -79,6 +94,14 @@ def _run(options: argparse.Namespace) -> int:
     silence_amqp()
     warnings.simplefilter("ignore", ResourceWarning)  # aiohttp warns of bodies above 1 MiB.
     capture = capture_of(WORKLOADS[options.workload] if options.workload else options.recording or SCENE)
+    runs = [_one_run(options, capture) for _ in range(measured.RUNS if options.publish else 1)]
+    if options.publish:
+        return publish(options.workload or _DEFAULT_RUN, runs)
+    return int(runs[0].missed > 0)
+
+
+def _one_run(options: argparse.Namespace, capture: heimdall.Capture) -> Run:
+    """Time all cases, on servers and a worker that are started anew unless they are the user's."""
     with _deployment(options) as (amqp_url, gateway_url):
         print(f"{CALLERS} callers at once; each job has {capture.num_channels} x {capture.length:,} samples\n")
         print(
@@ -86,19 +109,20 @@ def _run(options: argparse.Namespace) -> int:
         )
         print(f"| promised | {' | '.join(f'< {limit}' for limit in PROMISED_MS.values())} | all | | |", flush=True)
         cases = asyncio.run(_measure(amqp_url, gateway_url, capture, options.rounds))
-        rabbitmq = asyncio.run(broker_version(amqp_url)) if options.publish else ""
-    missed = sum(not judged(calls)[1] for calls in cases.values())
-    print(f"\nload: missed={missed}")
-    return publish(options.workload or _DEFAULT_RUN, cases, rabbitmq) if options.publish else int(missed > 0)
+        run = Run(cases, asyncio.run(broker_version(amqp_url)) if options.publish else "")
+    print(f"\nload: missed={run.missed}", flush=True)
+    return run
 
 
-def publish(name: str, cases: Mapping[str, Sequence[Call]], rabbitmq: str, root: Path = measured.ROOT) -> int:
-    """Store a run's figures under `name`, unless a request failed. Return the exit code."""
-    if any(call.error is not None for calls in cases.values() for call in calls):
+def publish(name: str, runs: Sequence[Run], root: Path = measured.ROOT) -> int:
+    """Store the figures of all these runs under `name`, unless a request failed. Return the exit code."""
+    if any(call.error is not None for run in runs for calls in run.cases.values() for call in calls):
         print("error: nothing is published, because requests failed", file=sys.stderr)
         return 1
-    figures = {case: {**_figures_ms(calls), "requests": len(calls)} for case, calls in cases.items()}
-    measured.publish("load", {name: {**stamp(), "rabbitmq": rabbitmq, "cases": figures}}, root)
+    figures = [
+        {case: {**_figures_ms(calls), "requests": len(calls)} for case, calls in run.cases.items()} for run in runs
+    ]
+    measured.publish("load", {name: {**stamp(), "rabbitmq": runs[0].rabbitmq, "runs": figures}}, root)
     return 0
 
 

@@ -26,18 +26,27 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
+def runs(*latencies_s: float, case: str = "queue, SigMF") -> list[load.Run]:
+    """Return one run of seven calls for each latency."""
+    return [load.Run({case: [Call(latency_s)] * 7}, "5.1") for latency_s in latencies_s]
+
+
 @pytest.mark.parametrize(
-    ("latency_s", "headline", "cell"),
+    ("latencies_s", "headline", "cell"),
     [
-        (0.111, "**kept**: P95 111 ms", "111 / 111 / 111: kept"),
-        (0.333, "**missed**: P95 333 ms, mean 333 ms", "333 / 333 / 333: needs 5 cores"),
-        (0.666, "**missed**: P95 666 ms", "666 / 666 / 666: needs 9 cores"),
+        ((0.111, 0.9, 0.1), "111 ms | kept | 4", "111 / 111 (100 to 900) / 111: kept"),
+        (
+            (0.1, 0.333, 0.4),
+            "333 ms | **missed**, mean 333 ms | about 5",
+            "333 / 333 (100 to 400) / 333: needs 5 cores",
+        ),
+        ((0.7, 0.2, 0.666), "666 ms | **missed** | about 9", "666 / 666 (200 to 700) / 666: needs 9 cores"),
     ],
 )
-def test_published_run_shows_its_verdict_size_and_machine(root: Path, latency_s: float, headline: str, cell: str):
-    """Both pages get the run's own figures, and the runs of other models stay."""
-    assert load.publish("resnet_int8", {"queue, SigMF": [Call(latency_s)] * 7}, "5.1", root) == 0
-    assert f"| 100 requests at once: quantised ResNet-18 | {headline} |" in (root / "README.md").read_text("utf-8")
+def test_pages_show_the_median_run_with_its_verdict_range_and_machine(root: Path, latencies_s, headline, cell):
+    """Neither the best nor the last run decides, and the runs of other models stay."""
+    assert load.publish("resnet_int8", runs(*latencies_s), root) == 0
+    assert f"| quantised ResNet-18 | {headline} |" in (root / "README.md").read_text("utf-8")
     page = (root / "docs/benchmarks.md").read_text("utf-8")
     (row,) = [line for line in page.splitlines() if line.startswith("| queue, SigMF |")]
     assert " or 7 |" in row
@@ -49,13 +58,16 @@ def test_published_run_shows_its_verdict_size_and_machine(root: Path, latency_s:
 def test_readme_says_which_figures_come_from_which_machine(root: Path):
     """Latency and throughput are published separately, so their machines can differ."""
     for model in measured.MODELS:
-        load.publish(model, {"behind 1,500 jobs": [Call(0.1)]}, "5.1", root)
-    assert "Latency was measured on 4 cores (Z80), and throughput on " in (root / "README.md").read_text("utf-8")
+        load.publish(model, runs(0.1, case="behind 1,500 jobs"), root)
+    readme = " ".join((root / "README.md").read_text("utf-8").split())
+    assert "runs on 4 cores (Z80)," in readme
+    assert f"({measured.read()['throughput']['builtin']['processor']}), the throughput is" in readme
 
 
-def test_run_with_a_failed_request_is_not_published(root: Path):
+def test_runs_are_not_published_if_a_request_failed_in_one_of_them(root: Path):
     """The manual says that all requests succeeded."""
-    assert load.publish("scene", {"queue, SigMF": [Call(0.1), Call(0.1, "expired")]}, "5.1", root) == 1
+    failed = load.Run({"queue, SigMF": [Call(0.1), Call(0.1, "expired")]}, "5.1")
+    assert load.publish("scene", [*runs(0.1, 0.1), failed], root) == 1
     assert measured.read(root) == measured.read()
 
 

@@ -1,4 +1,4 @@
-"""Run the service examples of README.md as written: start a worker, send jobs, read Redis, reload and swap."""
+"""Run the programs of README.md as written, and those that earlier releases had there."""
 
 import json
 import re
@@ -8,17 +8,24 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.support.pages import ROOT, Terminal, blocks
+from tests.support.pages import ROOT, Block, Terminal, blocks
 from tests.support.station import Station
 
 pytestmark = pytest.mark.slow
 
-WORKER, OWN_CLIENT, CLIENT, LOOK_UP, RELOAD, SWAP = blocks("README.md")
-_, SHOWN = re.findall(r"```json\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+PIPELINE, OWN_CLIENT, OPERATOR = blocks("README.md")
+(WORKER,) = blocks("docs/deployment.md")
+CLIENT, LOOK_UP, RELOAD = (
+    Block(name, False, "python", (ROOT / f"examples/own_clients/{name}.py").read_text(encoding="utf-8"))
+    for name in ("job", "look_up", "reload")
+)
+SWAP = OPERATOR._replace(text=OPERATOR.text.splitlines()[0])
+RESULT = Block("result", False, "sh", "heimdall result --json --wait 60 burst-1")
+(SHOWN,) = re.findall(r"```json\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
 
 
 def test_readme_commands_get_a_reply_from_a_worker_and_swap_its_model(own_station: Station, tmp_path: Path) -> None:
-    """The commands in README.md produce the example reply printed there.
+    """The programs produce the example reply of README.md, on a worker that is started as the manual says.
 
     The test only replaces the server addresses and skips the installation step.
     """
@@ -34,23 +41,27 @@ def test_readme_commands_get_a_reply_from_a_worker_and_swap_its_model(own_statio
         WORKER._replace(text="\n".join(line for line in lines if not line.startswith("export")))
     )
     assert code == 0, output
+    programs = (PIPELINE, RESULT, OWN_CLIENT, CLIENT, LOOK_UP, RELOAD, OPERATOR, CLIENT, SWAP, CLIENT)
     ran = []
 
     def use(log: str) -> bool:
         if "consumer.started" in log:
-            ran.extend(terminal.run(block) for block in (OWN_CLIENT, CLIENT, LOOK_UP, RELOAD, SWAP, CLIENT))
+            ran.extend(terminal.run(block) for block in programs)
         return bool(ran)
 
     code, log = terminal.run(WORKER._replace(text=serve, endless=True), use)
-    assert [code, *(code for code, _ in ran)] == [0] * 7, (ran, log)
-    printed, before, stored, reloaded, swapped, after = (output for _, output in ran)
+    assert [code, *(code for code, _ in ran)] == [0] * (1 + len(programs)), (ran, log)
+    _, published, printed, before, stored, reloaded, _, rolled_back, swapped, after = (output for _, output in ran)
+    assert json.loads(published)["position"] == pytest.approx(json.loads(SHOWN)["position"], abs=0.001)
+    assert not json.loads(published)["warnings"]
     assert "latitude=45.11" in printed
     assert rounded_like(json.loads(SHOWN), json.loads(before)) == json.loads(SHOWN)
     assert json.loads(stored)["job_id"] == "scene-1"
     assert f"latitude={json.loads(stored)['position']['latitude']}" in printed
     assert json.loads(reloaded).items() >= {"command": "reload", "ok": True}.items()
+    assert json.loads(rolled_back)["model_version"] == "1"
     assert "1 of 1 workers agree" in swapped
-    assert json.loads(after)["model_version"] == "2"
+    assert json.loads(after)["model_version"] == "3"
 
 
 def rounded_like(shown: Any, reply: Any) -> Any:

@@ -131,6 +131,5 @@ DIALECTS: Final[dict[str, Dialect]] = {
     "litserve": Dialect("/predict", _ask_frame, _read_lines),
     "bentoml": Dialect("/locate", _ask_bento, _read_bento),
     "mlserver": Dialect("/v2/models/locate/infer", _ask_mlserver, _read_mlserver),
-    "ray_serve": Dialect("/", _ask_frame, _read_lines),
     "pytriton": Dialect("/v2/models/locate/infer", _ask_triton, _read_triton),
 }

@@ -101,11 +101,6 @@ def _write(path: Path, document: Mapping[str, object]) -> None:
     path.write_text(json.dumps(document, indent=1))
 
 
-def _ray_env(_peer: Peer, _settings: RunSettings, _port: int) -> Mapping[str, str]:
-    # Otherwise Ray writes a token to the user's home directory. All its ports are on loopback.
-    return {"RAY_USAGE_STATS_ENABLED": "0", "RAY_AUTH_MODE": "disabled", "RAY_SERVE_THROUGHPUT_OPTIMIZED": "1"}
-
-
 def _triton_env(peer: Peer, _settings: RunSettings, _port: int) -> Mapping[str, str]:
     """Return Triton's environment, including the path to libpython, which Triton cannot always find by itself."""
     return {"LD_LIBRARY_PATH": libpython_directory(), "PYTRITON_HOME": str(peer.venv / "home")}
@@ -166,21 +161,6 @@ SERVING_PEERS: Final[Sequence[Peer]] = (
             "parallel_workers": "0: the model runs in a thread of the server, so bodies cross no process border",
             "body": "the Open Inference Protocol's BYTES tensor, base64 in JSON: its REST side has no binary form",
             "gzip, access log, metrics": "off",
-            **COMMON,
-        },
-    ),
-    Peer(
-        name="ray_serve",
-        kind="serving",
-        start=_server(_module, "/-/healthz", _ray_env),
-        settings={
-            "max_batch_size, batch_wait_timeout_s": "the batch size and the window",
-            "max_ongoing_requests": "as many as the bridge has in flight; the default of 5 could not fill a batch",
-            "num_replicas, num_cpus": "1 and 1",
-            "RAY_SERVE_THROUGHPUT_OPTIMIZED": "1, its own switch for throughput",
-            "RAY_SERVE_ENABLE_HA_PROXY": "not set: it listens on every interface, and one replica needs no balancer",
-            "dashboard, access log, usage statistics": "off",
-            "body": "raw bytes both ways",
             **COMMON,
         },
     ),

@@ -26,7 +26,7 @@ JOB = RawJob("job-1", '{"global": {"core:description": "è\\n"}}', bytes(range(2
 ANSWER = Answer(b'{"position":1,"text":"a\\nb"}', b'{"event":"e","data":{"position":1}}')
 PROMISED = {
     "queue": {"aio_pika_rpc", "faststream", "celery_batches", "taskiq", "dramatiq"},
-    "serving": {"mosec", "litserve", "bentoml", "mlserver", "ray_serve", "pytriton"},
+    "serving": {"mosec", "litserve", "bentoml", "mlserver", "pytriton"},
 }
 
 

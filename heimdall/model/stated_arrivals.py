@@ -10,7 +10,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.geo.paths import MEAN_RADIUS_M, SPEED_IN_AIR_M_S
-from heimdall.geo.sites import separations_m, shared_sites
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, separations_m, shared_sites
 from heimdall.jobs.recording import IqCapture
 from heimdall.model.arrival_columns import ECHO_BASELINES, Columns, clock_sigma_ns
 from heimdall.model.contract.timing import Timing
@@ -87,7 +87,8 @@ def _left_out(
         return _impossible(delay_ns, sigma_ns, apart_m, SKY_WAVE_NS)
     if (echo_ns := ECHO_BASELINES * max(apart_m) * _NS_PER_M) < ECHO_NS:
         suspects = _impossible(delay_ns, sigma_ns, apart_m, echo_ns)
-        if _stand_apart(suspects, delay_ns):
+        # This limit is only a guess, so it must not cost the job its fix.
+        if len(delay_ns) - len(suspects) >= UNAMBIGUOUS_RECEIVERS and _stand_apart(suspects, delay_ns):
             return suspects
     return _impossible(delay_ns, sigma_ns, apart_m, ECHO_NS)
 

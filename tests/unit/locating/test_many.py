@@ -107,6 +107,14 @@ def test_healthy_receiver_is_not_blamed_if_half_of_a_rooms_receivers_are_late(ta
     assert "no position could explain" not in str(codes(fix))
 
 
+def test_long_echo_in_a_room_does_not_cost_three_receivers_their_fix():
+    """Leaving it out would refuse a job that earlier releases answered with a flag."""
+    layout = Layout.of([(0, 0), (6, 0), (6, 6)], (3, 2))
+    fix = builtin().request(layout.arrivals(layout.ground_m() + np.array([0, 60, 0]), 0.3))
+    assert "inconsistent" in fix.flags
+    assert not fix.receivers_ignored
+
+
 def test_job_fails_if_too_few_receivers_remain_after_excluding_an_impossible_timestamp():
     """The error identifies the receiver whose timestamp was excluded."""
     layout = Layout.random(np.random.default_rng(3), 3, 50e3)

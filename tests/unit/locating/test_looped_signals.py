@@ -147,6 +147,20 @@ def test_shared_spurs_are_not_taken_for_a_beacon(lines):
     assert "repeats" not in refusal(loop(lines, 64, snr_db=-12))
 
 
+@pytest.mark.parametrize(
+    ("spoil", "text"),
+    [(lambda iq: np.roll(iq, 1000), "timestamps are about 1 ms late"), (np.conj, "I and Q seem to be swapped")],
+    ids=["late", "swapped"],
+)
+def test_evenly_spaced_spurs_do_not_hide_the_fault_of_a_receiver(spoil, text):
+    """Two receivers share a signal that does not repeat, so the spurs are no beacon whose loop is too short."""
+    signal = loop(symbol(2000), LENGTH, snr_db=5) * [[1], [1], [1], [0]]
+    signal[2] = spoil(signal[2])
+    message = refusal(signal + loop(symbol((4, 13)), 16, snr_db=-5))
+    assert text in message
+    assert "repeats" not in message
+
+
 def test_second_beacon_with_the_same_period_widens_the_ellipse():
     """Each correlation has two peaks, so the fix must not claim the precision of one."""
     iq = loop(symbol(416), 512) + loop(symbol(416, seed=5), 512, DELAYS_S[::-1])

@@ -131,7 +131,9 @@ def _server_remedy(error: Any, uri: str) -> str:
         return _REFUSES_CREDENTIALS
     # MLflow's client drops the status of a JSON answer.
     if isinstance(error, load_mlflow().exceptions.RestException) and "error_code" not in error.json:
-        return f" - this answer is not MLflow's own, so a proxy may refuse the credentials: {_CHECK_CREDENTIALS}"
+        return (
+            f" - this answer comes from a proxy, not from MLflow. If it refuses the credentials: {_CHECK_CREDENTIALS}"
+        )
     if not (message.startswith("API request to ") and uri.startswith("http")):
         return ""
     try:

@@ -79,7 +79,7 @@ def _keep_state(tracking_uri: str, directory: Path) -> Path:
     """Fill a worker state directory with a registry snapshot and the validated production model."""
     settings = Settings(mlflow_tracking_uri=tracking_uri, state_dir=directory)
     registry = build_registry(settings, keep_view=True)
-    registry.note_served("1")  # Or each worker would start MLflow's client to do that.
+    registry.note_loaded("1")  # Or each worker would start MLflow's client to do that.
     rollout, cache = plan_rollout(registry.view()), ModelCache(registry, directory, settings.model_name)
     cache.remember(rollout)
     with cache.files(record := rollout.primary) as files:

@@ -27,8 +27,12 @@ PREVIOUS_TAG: Final = "heimdall.previous"
 SERVED_TAG: Final = "heimdall.served"
 """Registry tag that records the order in which model versions were in production.
 
-The value is a sequence number. The most recent production version has the highest number. Workers write it too, because
-the alias may be moved without `heimdall ctl`.
+The value is a sequence number. The most recent production version has the highest number.
+"""
+LOADED_TAG: Final = "heimdall.loaded.v1"
+"""Like `SERVED_TAG`, but workers write it too, so it also covers versions whose alias was moved in MLflow.
+
+Only starting workers read it. A rollback must not return to a version that was tried in that way and taken back.
 """
 FAILED_TAG: Final = "heimdall.failed"
 """Tag that marks a version as rolled back. Its value is the reason."""
@@ -211,12 +215,12 @@ def rollbacks_in(view: RegistryView) -> list[Rollback]:
     return [rollback for record in aliased if (rollback := rollback_of(record.version, record.tags))]
 
 
-def served_rank(tags: Mapping[str, str]) -> int:
+def served_rank(tags: Mapping[str, str], tag: str = SERVED_TAG) -> int:
     """Return a version's position in the history of production versions, as recorded in its tags.
 
     A higher number is more recent. The result is 0 if the version never served or the tag is not a number.
     """
-    text = str(tags.get(SERVED_TAG, ""))
+    text = str(tags.get(tag, ""))
     return int(text) if text.isdecimal() else 0
 
 

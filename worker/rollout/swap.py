@@ -19,8 +19,8 @@ from worker.errors import Unavailable
 from worker.rollout.failures import FailedVersions
 from worker.rollout.installer import Installer, Refused
 from worker.rollout.plan import (
+    LOADED_TAG,
     PRODUCTION,
-    SERVED_TAG,
     RegistryView,
     Rollout,
     VersionRecord,
@@ -106,7 +106,7 @@ class Swapper:
         """
         with suppress(Unavailable):  # After a restart, the registry need not be told again what serves.
             saved = (await asyncio.to_thread(self._source.cache.last_known)).primary
-            self._recorded = saved.version if SERVED_TAG in saved.tags else None
+            self._recorded = saved.version if LOADED_TAG in saved.tags else None
         start_up = StartUp(self._source, self._installer, self._models, restart_window_s=_SPREAD[1] * interval)
         wait = wait_random_exponential(multiplier=1.0, max=MAX_BACKOFF_S)
         await AsyncRetrying(wait=wait, retry=retry_if_result(lambda serves: not serves))(self._try_first, start_up)
@@ -277,7 +277,7 @@ class Swapper:
             return
         self._recorded = version
         try:
-            await asyncio.to_thread(self._source.registry.note_served, version)
+            await asyncio.to_thread(self._source.registry.note_loaded, version)
         except HeimdallError as error:
             log.warning("model.not_recorded", version=version, error=str(error))
 

@@ -597,6 +597,17 @@ def test_the_version_that_served_last_is_found(registry, model):
     assert registry.last_served(besides=third).version == second
 
 
+def test_the_version_that_served_last_may_be_known_to_workers_or_to_an_earlier_ctl_only(registry, model):
+    """Workers and today's `ctl` share one sequence. The tag of earlier releases counts only without that."""
+    first, second, third, broken = (without_alias(registry, model) for _ in range(4))
+    registry._client().set_model_version_tag(registry._name, first, "heimdall.served", "7")
+    assert registry.last_served(besides=broken).version == first
+    registry.note_loaded(third)
+    assert registry.last_served(besides=broken).version == third
+    registry.note_served(second)
+    assert registry.last_served(besides=broken).version == second
+
+
 @pytest.mark.parametrize("status", [401, 403])
 @pytest.mark.parametrize("body", [b"No entry", b'{"message": "No entry"}', b'{"error_code": "PERMISSION_DENIED"}'])
 def test_a_refused_login_is_blamed_on_the_credentials(status, body):

@@ -17,7 +17,7 @@ from worker.errors import Unavailable
 from worker.rollout import swap, version_source
 from worker.rollout.failures import rollback_now
 from worker.rollout.loading import LoadOptions
-from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, TRIAL_TAG, WEIGHT_TAG, RegistryView, Rollout
+from worker.rollout.plan import FAILED_TAG, LOADED_TAG, PREVIOUS_TAG, TRIAL_TAG, WEIGHT_TAG, RegistryView, Rollout
 from worker.rollout.proof import load_proven
 from worker.rollout.swap import Swapper
 from worker.rollout.version_source import VersionSource
@@ -72,7 +72,7 @@ class Registry:
     def close(self):
         """Do nothing."""
 
-    def note_served(self, version):
+    def note_loaded(self, version):
         """Record that a version serves, unless the registry is read-only."""
         self.noted.append(version)
         if not self.takes_marks:
@@ -227,11 +227,11 @@ async def test_unrelated_tag_change_causes_no_swap():
     world = World(production=V1)
     await world.swapper.sync()
     before = world.models.current
-    world.registry.tag("1", SERVED_TAG, "3")
+    world.registry.tag("1", LOADED_TAG, "3")
     assert await world.swapper.sync() == "version 1 is already serving"
     assert world.models.current is before
     assert world.count("succeeded") == 1
-    assert world.cache.known.primary.tags == {SERVED_TAG: "3"}
+    assert world.cache.known.primary.tags == {LOADED_TAG: "3"}
 
 
 async def test_changed_digest_reloads_the_version():

@@ -226,13 +226,10 @@ class Rollouts(UndoableRegistry):
         sound = {str(found.version): found.tags for found in self._versions() if FAILED_TAG not in found.tags}
         if serving in sound and serving != left:
             return str(serving)
-        previous = str(self._version(left).tags.get(PREVIOUS_TAG))
         served = [version for version, tags in sound.items() if SERVED_TAG in tags and version != left]
-        # A newer version that `promote` has not touched was tried by moving the alias in MLflow, and then taken back.
-        served = [each for each in served if int(each) < int(left) or PREVIOUS_TAG in sound[each] or each == previous]
         if served:
             return max(served, key=lambda version: served_rank(sound[version]))
-        # Earlier releases recorded only the predecessor.
+        previous = str(self._version(left).tags.get(PREVIOUS_TAG))  # Earlier releases recorded only this tag.
         if previous in sound:
             return previous
         raise ModelRejected(

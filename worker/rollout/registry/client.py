@@ -27,6 +27,7 @@ from worker.errors import Unavailable
 from worker.rollout.plan import (
     CANARY,
     FAILED_TAG,
+    LOADED_TAG,
     PAUSED_TAG,
     PREVIOUS_TAG,
     PRODUCTION,
@@ -130,11 +131,20 @@ class Registry:
     def note_served(self, version: str) -> None:
         """Record in the registry that the workers now run this model version in production."""
         self._ask(lambda: self._note_served(version))
+        self.note_loaded(version)
+
+    def note_loaded(self, version: str) -> None:
+        """Record that a worker has loaded this version as production. A rollback does not depend on that."""
+        self._ask(lambda: self._note_served(version, tag=LOADED_TAG))
 
     def last_served(self, besides: str) -> VersionRecord | None:
         """Return the version that served last and has not failed, other than `besides`. Raises as `view` does."""
-        ranks = {record.version: served_rank(record.tags) for record in self.records() if not record.failed}
-        served = [version for version, rank in ranks.items() if rank and version != besides]
+        ranks = {
+            record.version: (served_rank(record.tags, LOADED_TAG), served_rank(record.tags))
+            for record in self.records()
+            if not record.failed
+        }
+        served = [version for version, rank in ranks.items() if any(rank) and version != besides]
         return self.find(alias=PRODUCTION, version=max(served, key=ranks.__getitem__)) if served else None
 
     def try_tagging(self, version: str) -> None:
@@ -304,12 +314,12 @@ class Registry:
     def _versions(self) -> list[Any]:
         return list(all_pages(self._client().search_model_versions, f"name = '{self._name}'"))
 
-    def _note_served(self, version: str, *, again: bool = True) -> None:
+    def _note_served(self, version: str, *, again: bool = True, tag: str = SERVED_TAG) -> None:
         tags = self._client().get_model_version(self._name, version).tags
-        last = max((served_rank(other.tags) for other in self._versions()), default=0)
-        if SERVED_TAG not in tags or (again and served_rank(tags) < last):
+        last = max((served_rank(other.tags, tag) for other in self._versions()), default=0)
+        if tag not in tags or (again and served_rank(tags, tag) < last):
             # Never undone: that a version served stays true.
-            self._client().set_model_version_tag(self._name, version, SERVED_TAG, str(last + 1))
+            self._client().set_model_version_tag(self._name, version, tag, str(last + 1))
 
     def _of_alias(self, alias: str) -> str:
         return str(self._client().get_model_version_by_alias(self._name, alias).version)
@@ -474,8 +484,8 @@ def _answer(registry: Registry, call: str, arguments: Line) -> Any:
         case "last_served":
             record = registry.last_served(**arguments)
             return asdict(record) if record else None
-        case "note_served":
-            registry.note_served(**arguments)
+        case "note_loaded":
+            registry.note_loaded(**arguments)
         case "mark_failed":
             registry.mark_failed(**arguments)
         case "try_tagging":

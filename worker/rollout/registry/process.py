@@ -108,9 +108,9 @@ class RegistryProcess:
         """
         self._ask("mark_failed", self._look_s, version=version, reason=reason, at=at)
 
-    def note_served(self, version: str) -> None:
+    def note_loaded(self, version: str) -> None:
         """Record that a version is the latest to serve as production. Raises the same errors as `mark_failed`."""
-        self._ask("note_served", self._look_s, version=version)
+        self._ask("note_loaded", self._look_s, version=version)
 
     def last_served(self, besides: str) -> VersionRecord | None:
         """Return the version that served last and has not failed, other than `besides`. Raises as `find` does."""

@@ -210,22 +210,16 @@ def test_rollback_picks_the_most_recently_served_healthy_version(rollouts: Rollo
     assert rollouts.rollback_choice("3").version == "1", "what most workers serve yet has failed"
 
 
-def test_rollback_skips_a_version_that_was_taken_back_in_mlflow(rollouts: Rollouts) -> None:
-    """Workers record it as served, but moving the alias back is how a user of MLflow rejects a version."""
-
-    def move_alias(*versions):
-        for version in versions:
-            rollouts._client().set_registered_model_alias("heimdall", "production", version)
-            rollouts.note_served(version)
-
-    move_alias("1", "3", "1")
-    with pytest.raises(ModelRejected, match="name the version to return to"):
-        rollouts.rollback_choice("1")
-    promote(rollouts, "2", "1")
-    move_alias("2", "3", "2")
-    assert rollouts.rollback_choice("2").version == "1"
-    move_alias("3")
-    assert rollouts.rollback_choice("3").version == "2"
+@pytest.mark.parametrize(("promoted", "tried"), [("2", "3"), ("3", "2")])
+def test_rollback_skips_a_version_that_was_taken_back_in_mlflow(rollouts: Rollouts, promoted, tried) -> None:
+    """Moving the alias back is how a user of MLflow rejects a version. Earlier releases' `ctl` must skip it too."""
+    promote(rollouts, promoted, "1")
+    rollouts.note_served(promoted)
+    for version in (tried, promoted):
+        rollouts._client().set_registered_model_alias("heimdall", "production", version)
+        rollouts.note_loaded(version)
+    assert rollouts.rollback_choice(promoted).version == "1"
+    assert SERVED_TAG not in tags(rollouts, tried)
 
 
 def test_rollback_works_in_old_registries_that_have_no_version_history(rollouts: Rollouts) -> None:

@@ -20,12 +20,12 @@ BEGIN: Final = "<!-- Generated from docs/measured.json by `python -m docs.genera
 END: Final = "<!-- measured: end -->"
 PROMISED_MS: Final = {"mean": 300, "P95": 500, "P99": 700}
 MODELS: Final = {
-    "narrow": "the service alone",
+    "narrow": "tiny network",
     "scene": "built-in model",
     "resnet": "ResNet-18",
     "resnet_int8": "quantised ResNet-18",
 }
-"""The published runs of `make load`: its default, and three workloads. The model of `narrow` is nearly free."""
+"""The published runs of `make load`: its default, and three workloads. `narrow` shows the service's own cost."""
 RUNS: Final = 3
 """Number of runs whose median is published. Runs on a shared machine differ too much to rely on one."""
 _BURST: Final = "queue, SigMF"
@@ -79,7 +79,7 @@ def _cores_needed(series: Figures, case: Figures) -> int:
 def _headlines(figures: Figures) -> str:
     load, throughput, accuracy = figures["load"], figures["throughput"], figures["accuracy"]
     rows = [(name, *_verdict(load[model])) for model, name in MODELS.items()]
-    table = _table(("model", "P95 of 100 requests at once", "promise", "cores that keep it"), rows)
+    table = _table(("model", "P95 of 100 requests at once", "promise", "cores needed to keep it"), rows)
     of_latency, of_throughput = _machines(load.values()), _machines(throughput[key] for key in _THROUGHPUT)
     rates = [f"{throughput[key]['jobs_per_s']:,} jobs/s with {name}" for key, name in _THROUGHPUT.items()]
     speed = (
@@ -88,9 +88,9 @@ def _headlines(figures: Figures) -> str:
         f"{', and '.join(rates)}."
     )
     errors = (
-        f"The median error of the [demo](examples/README.md)'s simulated transmitters is {accuracy['demo_m']} m. Real "
-        f"recordings of DCF77, a good case, are located {accuracy['dcf77_km']} km "
-        "[from the transmitter](docs/builtin-model.md#accuracy)."
+        f"The median error of the [demo](examples/README.md)'s simulated transmitters is {accuracy['demo_m']} m. For "
+        f"real recordings of the time signal DCF77, [the error](docs/builtin-model.md#accuracy) is "
+        f"{accuracy['dcf77_km']} km, which is a good case."
     )
     return "\n".join([table, *(fill(text, _PAGE_WIDTH, break_on_hyphens=False) + "\n" for text in (speed, errors))])
 

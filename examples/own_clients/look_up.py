@@ -1,4 +1,4 @@
-"""Print the outcome of the job `scene-1`, which Redis keeps for an hour by default."""
+"""Print a stored outcome. First send its job: `heimdall locate --job-id scene-1 examples/scene.sigmf-meta`."""
 
 import os
 

@@ -20,7 +20,9 @@ CLIENT, LOOK_UP, RELOAD = (
     for name in ("job", "look_up", "reload")
 )
 SWAP = OPERATOR._replace(text=OPERATOR.text.splitlines()[0])
-RESULT = Block("result", False, "sh", "heimdall result --json --wait 60 burst-1")
+RESULT = Block("result", False, "sh", 'heimdall result --json --wait 60 "$(tail -n 1 pipeline.log)"')
+# `LOOK_UP` reads the job that the client's program of earlier releases sent.
+NAMED_JOB = OWN_CLIENT._replace(text=OWN_CLIENT.text.replace("locate(scene)", 'locate(scene, job_id="scene-1")'))
 (SHOWN,) = re.findall(r"```json\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
 
 
@@ -41,7 +43,7 @@ def test_readme_commands_get_a_reply_from_a_worker_and_swap_its_model(own_statio
         WORKER._replace(text="\n".join(line for line in lines if not line.startswith("export")))
     )
     assert code == 0, output
-    programs = (PIPELINE, RESULT, OWN_CLIENT, CLIENT, LOOK_UP, RELOAD, OPERATOR, CLIENT, SWAP, CLIENT)
+    programs = (PIPELINE, RESULT, OWN_CLIENT, NAMED_JOB, CLIENT, LOOK_UP, RELOAD, OPERATOR, CLIENT, SWAP, CLIENT)
     ran = []
 
     def use(log: str) -> bool:
@@ -51,13 +53,14 @@ def test_readme_commands_get_a_reply_from_a_worker_and_swap_its_model(own_statio
 
     code, log = terminal.run(WORKER._replace(text=serve, endless=True), use)
     assert [code, *(code for code, _ in ran)] == [0] * (1 + len(programs)), (ran, log)
-    _, published, printed, before, stored, reloaded, _, rolled_back, swapped, after = (output for _, output in ran)
+    outputs = [output for _, output in ran]
+    _, published, printed, named, before, stored, reloaded, _, rolled_back, swapped, after = outputs
     assert json.loads(published)["position"] == pytest.approx(json.loads(SHOWN)["position"], abs=0.001)
     assert not json.loads(published)["warnings"]
     assert "latitude=45.11" in printed
     assert rounded_like(json.loads(SHOWN), json.loads(before)) == json.loads(SHOWN)
     assert json.loads(stored)["job_id"] == "scene-1"
-    assert f"latitude={json.loads(stored)['position']['latitude']}" in printed
+    assert f"latitude={json.loads(stored)['position']['latitude']}" in named
     assert json.loads(reloaded).items() >= {"command": "reload", "ok": True}.items()
     assert json.loads(rolled_back)["model_version"] == "1"
     assert "1 of 1 workers agree" in swapped

@@ -20,7 +20,7 @@ BEGIN: Final = "<!-- Generated from docs/measured.json by `python -m docs.genera
 END: Final = "<!-- measured: end -->"
 PROMISED_MS: Final = {"mean": 300, "P95": 500, "P99": 700}
 MODELS: Final = {
-    "narrow": "tiny network",
+    "narrow": "tiny model",
     "scene": "built-in model",
     "resnet": "ResNet-18",
     "resnet_int8": "quantised ResNet-18",
@@ -92,7 +92,27 @@ def _headlines(figures: Figures) -> str:
         f"real recordings of the time signal DCF77, [the error](docs/builtin-model.md#accuracy) is "
         f"{accuracy['dcf77_km']} km, which is a good case."
     )
-    return "\n".join([table, *(fill(text, _PAGE_WIDTH, break_on_hyphens=False) + "\n" for text in (speed, errors))])
+    return "\n".join(
+        [
+            table,
+            *(fill(text, _PAGE_WIDTH, break_on_hyphens=False) + "\n" for text in (speed, _other_cases(load), errors)),
+        ]
+    )
+
+
+def _other_cases(load: Figures) -> str:
+    """Say which models miss the promise in a case that the README's table does not show."""
+    misses = []
+    for model, name in MODELS.items():
+        series = load[model]
+        others = {case: _medians(series, case) for case in series["runs"][0] if case != _BURST}
+        if late := [f"*{case}*" for case, figures in others.items() if figures and missed(figures)]:
+            misses.append(f"The {name} **misses** the promise for {' and for '.join(late)}.")
+    scope = (
+        "The table is for binary IQ that is sent straight to RabbitMQ. "
+        "[Benchmarks](docs/benchmarks.md#the-promised-latency) also has the cases of JSON and the gateway."
+    )
+    return " ".join([scope, *(misses or ["All models keep the promise there too."])])
 
 
 def _machines(series: Iterable[Figures]) -> str:

@@ -55,6 +55,18 @@ def test_pages_show_the_median_run_with_its_verdict_range_and_machine(root: Path
     assert measured.read(root)["load"]["scene"] == measured.read()["load"]["scene"]
 
 
+def test_readme_names_a_miss_that_its_table_does_not_show(root: Path):
+    """The table has only the fastest way to send a job."""
+
+    def readme_after(latency_s: float) -> str:
+        for model in measured.MODELS:
+            load.publish(model, runs(latency_s if model == "resnet" else 0.1, case="gateway, JSON"), root)
+        return " ".join((root / "README.md").read_text("utf-8").split())
+
+    assert "gateway. The ResNet-18 **misses** the promise for *gateway, JSON*. The median" in readme_after(0.6)
+    assert "**misses**" not in readme_after(0.1)
+
+
 def test_readme_says_which_figures_come_from_which_machine(root: Path):
     """Latency and throughput are published separately, so their machines can differ."""
     for model in measured.MODELS:

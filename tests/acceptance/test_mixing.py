@@ -15,7 +15,7 @@ from tests.support.metrics import page
 from tests.support.models import LATITUDE, tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
 from tests.support.waiting import until
-from worker.rollout.plan import CANARY, PRODUCTION, SERVED_TAG, SHADOW, WEIGHT_TAG
+from worker.rollout.plan import CANARY, LOADED_TAG, PRODUCTION, SHADOW, WEIGHT_TAG
 
 pytestmark = pytest.mark.slow
 
@@ -112,7 +112,7 @@ async def test_new_worker_takes_no_jobs_if_its_only_model_mixes_batch_items(
     await gone(own_station)
     name(own_station, PRODUCTION, tmp_path)
     client = MlflowClient(own_station.tracking_uri, registry_uri=own_station.tracking_uri)
-    client.delete_model_version_tag("heimdall", "1", SERVED_TAG)
+    client.delete_model_version_tag("heimdall", "1", LOADED_TAG)
     late = own_station.unready_worker(**BATCHES, HEIMDALL_STATE_DIR=str(tmp_path / "empty"))
     try:
         late.start()

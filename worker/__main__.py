@@ -26,16 +26,11 @@ from functools import partial
 from secrets import token_hex
 
 try:
-    # If rich is installed, structlog imports it to format tracebacks. The worker does not use it, and it costs a
-    # fifteenth of the start time and 3 MiB.
-    sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
-    import structlog
+    from worker.memory import import_without_integrations, postpone_unused_imports
 
-    if not sys.modules["rich"]:
-        del sys.modules["rich"]
-    from worker.memory import postpone_unused_imports
-
+    import_without_integrations()
     postpone_unused_imports()
+    import structlog
     import uvloop
     from pydantic import ValidationError
 

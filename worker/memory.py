@@ -11,6 +11,7 @@ import os
 import sys
 import threading
 from contextlib import suppress
+from importlib import import_module
 from importlib.util import LazyLoader, find_spec, module_from_spec
 from pathlib import Path
 from typing import Final
@@ -33,6 +34,11 @@ run every few jobs.
 """
 _UNUSED_MODULES: Final = ("numpy.f2py", "numpy.testing")
 """Modules that SciPy imports only because it copies all of numpy's names. They take 8 MiB."""
+_UNUSED_INTEGRATIONS: Final = {"structlog": "rich", "redis": "opentelemetry", "tenacity": "tornado"}
+"""Libraries, each with a package that it imports if it is installed, for a feature that the worker does not use.
+
+These packages take 7 MiB, and rich alone a fifteenth of the start time.
+"""
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _OWN_CGROUP: Final = Path("/proc/self/cgroup")
 
@@ -54,6 +60,17 @@ def memory_limit() -> int:
     limits = [*read_cgroups("memory.max"), *read_cgroups("memory/memory.limit_in_bytes")]
     installed = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return min([installed, *(int(limit) for limit in limits if limit.isdecimal())])
+
+
+def import_without_integrations() -> None:
+    """Import the libraries in `_UNUSED_INTEGRATIONS` with their packages hidden. Later imports find those packages."""
+    for library, package in _UNUSED_INTEGRATIONS.items():
+        sys.modules.setdefault(package, None)  # type: ignore[arg-type]
+        try:
+            import_module(library)
+        finally:
+            if sys.modules[package] is None:
+                del sys.modules[package]
 
 
 def postpone_unused_imports() -> None:

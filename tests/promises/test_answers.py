@@ -20,7 +20,7 @@ REFUSED = 2
 MAX_SHIFT_SIGMAS = 0.5
 """How far a fix may move from its released position, in sigmas, without an entry in corrections.toml."""
 RELEASES = sorted(folder.parent.name for folder in RELEASED.glob("*/corpus"))
-QUICK_RELEASE = "c1c69f7"
+QUICK_RELEASE = "94cac1a"
 """The one release that the quick tests replay. Each replay takes seconds, so the others are slow tests."""
 
 

@@ -201,11 +201,12 @@ def test_old_dead_letter_is_read_without_loss(release):
     assert_holds(read | document["headers"], headers)
 
 
-def test_old_evaluation_report_gives_the_same_scores(release):
+@every("*/report.json")
+def test_old_evaluation_report_gives_the_same_scores(file):
     """Re-scoring an evaluation report from an earlier release reproduces its figures."""
-    stored = json.loads((release / "report.json").read_text("utf-8"))
-    again = as_document(evaluate(read_report(release / "report.json")), stored["datasets"])
-    if release.name == "15e9db3":  # That release's confidence intervals for coverage were too narrow.
+    stored = json.loads(file.read_text("utf-8"))
+    again = as_document(evaluate(read_report(file)), stored["datasets"])
+    if file.parent.name == "15e9db3":  # That release's confidence intervals for coverage were too narrow.
         stored["figures"] = {name: {"value": figure["value"]} for name, figure in stored["figures"].items()}
         del stored["intervals"]
     assert_holds(json.loads(json.dumps(again)), stored)

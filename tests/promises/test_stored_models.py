@@ -10,10 +10,12 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
+from heimdall import Locator, load
 from heimdall.cli import app
 from heimdall.locating.loading import check_golden, load_model
 from heimdall.model.session import SessionOptions
 from tests.promises.test_stored import RELEASED, assert_holds, every
+from tests.support.iq_graphs import write_recording
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.errors import Unavailable
 from worker.rollout.model_cache import ModelCache, kept_view
@@ -44,12 +46,13 @@ def test_rollout_state_file_from_a_newer_release_is_rejected(tmp_path):
         ModelCache(None, tmp_path, "heimdall").last_known()
 
 
-@pytest.mark.parametrize("release", ["eab9504", "0dfad63"])
-def test_old_cached_registry_snapshot_is_read_without_loss(release, tmp_path):
-    """A registry snapshot cached by an earlier release is found by its fingerprint and loads completely."""
-    shutil.copytree(RELEASED / release, tmp_path / "heimdall")
-    stored = json.loads((RELEASED / release / "registry.json").read_bytes())
-    assert_holds(asdict(LastView(kept_view(tmp_path, "heimdall")).at(stored["stamp"])), stored["view"])
+@every("*/registry.json")
+def test_old_cached_registry_snapshot_is_read_without_loss(file, tmp_path):
+    """A registry snapshot of an earlier release loads completely, and is found by its fingerprint if it has one."""
+    shutil.copytree(file.parent, tmp_path / "heimdall")
+    stored, cache = json.loads(file.read_bytes()), LastView(kept_view(tmp_path, "heimdall"))
+    view = cache.at(stored["stamp"]) if stored["stamp"] else cache.latest()
+    assert_holds(asdict(view), stored["view"] | {"passed_over": stored.get("passed_over", [])})
 
 
 def test_registry_tags_written_by_old_releases_are_understood(registry_file, tmp_path):
@@ -70,6 +73,17 @@ def test_registry_tags_written_by_old_releases_are_understood(registry_file, tmp
     assert [record.digest for record in plan.versions] == ["sha256:first", "sha256:canary", "sha256:shadow"]
     assert (plan.canary_weight, view.paused) == (12.5, "alice: storm")
     assert registry.rollback_choice(None).version == "1"
+
+
+@every("*/loaded-tags.json")
+def test_version_that_old_workers_loaded_last_is_the_fallback(file, registry_file, tmp_path):
+    """Those workers loaded version 2 and then version 1, before the alias was moved to version 3 in MLflow."""
+    registry = Registry(f"sqlite:///{shutil.copy(registry_file, tmp_path)}", "old")
+    client = registry._client()
+    client.create_registered_model("old")
+    for tags in json.loads(file.read_bytes()).values():
+        client.create_model_version("old", str(tmp_path), tags=tags)
+    assert registry.last_served(besides="3").version == "1"
 
 
 def test_rollback_recorded_by_an_old_release_keeps_its_time_and_reason():
@@ -120,6 +134,13 @@ def test_training_set_keeps_its_arrays(file, tmp_path, monkeypatch):
         for name in set(stored) - {"features_version"}:  # It also rises when features that this model lacks change.
             assert (again[name].dtype, again[name].shape) == (stored[name].dtype, stored[name].shape), name
             assert again[name].ravel().tolist() == pytest.approx(stored[name].ravel().tolist(), abs=1e-3), name
+
+
+@every("*/constant-sigma/model.onnx")
+def test_constant_sigma_of_an_old_contract_gives_the_same_circle(file, tmp_path):
+    """The contract states 50 m, which golden vectors cannot check, because the graph does not output it."""
+    fix = Locator(file).locate(load(write_recording(tmp_path)).capture)
+    assert np.asarray(fix.covariance_m2) == pytest.approx(50**2 * np.eye(2))
 
 
 @pytest.mark.parametrize("path", MODELS, ids=lambda path: path.name)

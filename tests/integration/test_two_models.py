@@ -61,9 +61,13 @@ async def test_pause_and_resume_leave_another_models_workers_alone(own_station):
             done = await asyncio.to_thread(CliRunner().invoke, ctl, words)
             assert done.exit_code == 0, done.output
         await until(lambda: any(entry["command"] == "resume" for entry in theirs.logged("control.command")))
-        states = {name: reply.state for name, reply in (await fleet.roll_call()).items()}
-    assert states["ours"] == "serving"
-    assert "paused by an operator" in states["theirs"]
+
+        async def ours_serves():
+            return (await fleet.roll_call())["ours"].state == "serving"
+
+        await until(ours_serves)  # A worker answers `resume` before the broker has confirmed its consumer.
+        replies = await fleet.roll_call()
+    assert "paused by an operator" in replies["theirs"].state
 
 
 async def test_top_and_doctor_name_the_worker_with_another_redis_database(own_station, redis_server):

@@ -161,6 +161,15 @@ def test_evenly_spaced_spurs_do_not_hide_the_fault_of_a_receiver(spoil, text):
     assert "repeats" not in message
 
 
+def test_fourth_receiver_reveals_a_clock_error_that_the_loop_makes_look_small():
+    """Of ten periods and 4 µs, only the 4 µs show. That is a possible delay, but it does not fit the others."""
+    errors_s = (10 * 128e-6 + 4e-6) * np.eye(4)[1]
+    fix = builtin().request(capture(loop(symbol(104), 128, DELAYS_S + errors_s)))
+    assert "looped_signal" in [warning.code for warning in fix.warnings]
+    assert "inconsistent" in fix.flags
+    assert LAYOUT.covered(fix)
+
+
 def test_second_beacon_with_the_same_period_widens_the_ellipse():
     """Each correlation has two peaks, so the fix must not claim the precision of one."""
     iq = loop(symbol(416), 512) + loop(symbol(416, seed=5), 512, DELAYS_S[::-1])

@@ -1,1 +1,0 @@
-from heimdall.wire.claim import *  # noqa: F403

@@ -1,1 +1,0 @@
-from heimdall.wire.control import *  # noqa: F403

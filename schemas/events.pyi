@@ -1,1 +1,0 @@
-from heimdall.wire.events import *  # noqa: F403

@@ -1,1 +1,0 @@
-from heimdall.wire.geo import *  # noqa: F403

@@ -1,1 +1,0 @@
-from heimdall.wire.job import *  # noqa: F403

@@ -1,1 +1,0 @@
-from heimdall.wire.problems import *  # noqa: F403

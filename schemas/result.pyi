@@ -1,1 +1,0 @@
-from heimdall.wire.result import *  # noqa: F403

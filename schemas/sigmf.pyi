@@ -1,1 +1,0 @@
-from heimdall.wire.sigmf import *  # noqa: F403

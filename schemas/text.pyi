@@ -1,1 +1,0 @@
-from heimdall.wire.text import *  # noqa: F403

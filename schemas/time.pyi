@@ -1,1 +1,0 @@
-from heimdall.wire.time import *  # noqa: F403

@@ -1,1 +1,0 @@
-from heimdall.wire.urls import *  # noqa: F403

@@ -1,1 +1,0 @@
-from heimdall.wire.validation import *  # noqa: F403

@@ -41,8 +41,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--against",
         metavar="COMMIT",
-        help="also measure the worker of this commit, which runs without compiled kernels; "
-        "for a fair comparison on builtin, set HEIMDALL_KERNELS=numpy",
+        help="also measure the worker of this commit",
     )
     parser.add_argument("--rounds", type=int, help="turns of each subject; default 10")
     parser.add_argument("--turn-s", type=float, default=1.0, help="approximate length of a turn")

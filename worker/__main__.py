@@ -34,7 +34,6 @@ try:
     import uvloop
     from pydantic import ValidationError
 
-    from heimdall.dsp.kernels import KernelsUnavailable, chosen_kernels
     from worker.config import ENV_PREFIX, Settings, ignored_variables, refusals, unknown_variables
     from worker.errors import SettingRefused
     from worker.processes.count import count_processes
@@ -87,20 +86,11 @@ def main() -> int:
     for name, reason in ignored_variables(settings, os.environ).items():
         log.warning("settings.ignored", variable=name, reason=reason)
     try:
-        _report_kernels()
         count = count_processes(settings)
         return _serve(settings) if count == 1 else _supervise(settings, count)
     except SettingRefused as error:
         log.critical("settings.refused", error=str(error))
         return error.exit_code
-
-
-def _report_kernels() -> None:
-    try:
-        kernels = chosen_kernels()
-    except KernelsUnavailable as error:
-        raise SettingRefused(str(error)) from None
-    log.info("kernels.chosen", kernels=kernels.name, fallback_reason=kernels.fallback_reason)
 
 
 def _read_options() -> None:

@@ -33,9 +33,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
-      # A wheel for every platform, and one with the compiled kernels under a tag that PyPI accepts.
-      - run: pip install "build>=1.2,<2" "auditwheel>=6,<7" patchelf && HEIMDALL_KERNELS=numpy python -m build
-      - run: HEIMDALL_KERNELS=compiled python -m build --wheel --outdir out && auditwheel repair --wheel-dir dist out/*.whl
+      - run: pip install "build>=1.2,<2" && python -m build
       - uses: actions/upload-artifact@v4
         with:
           name: dist

@@ -18,7 +18,6 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
-from heimdall.dsp.kernels import kernel
 from heimdall.support.job_errors import MalformedIq, NonFiniteIq
 from heimdall.wire.sigmf import Datatype
 
@@ -225,7 +224,6 @@ def _convert(words: npt.NDArray[np.generic], datatype: Datatype, out: npt.NDArra
         _scale(components, centre, full_scale, values)
 
 
-@kernel
 def scale_codes(codes: npt.NDArray[Any], centre: float, full_scale: float, out: npt.NDArray[np.complex64]) -> None:
     """De-interleave integer samples into `out`, scaling them as (code - centre) / full_scale.
 

@@ -4,17 +4,14 @@ import numpy as np
 import scipy.fft
 from numpy.typing import NDArray
 
-from heimdall.dsp.kernels import kernel
 from heimdall.dsp.spectrogram.stft import frames_of
 
 
-@kernel
 def padded_fft(iq: NDArray[np.complex64], n_fft: int) -> NDArray[np.complex64]:
     """Return the DFT of each row of `iq`, zero-padded to `n_fft` points."""
     return np.asarray(scipy.fft.fft(iq, n_fft))
 
 
-@kernel
 def pooled_power(iq: NDArray[np.complex64], window: NDArray[np.float32], hop: int, pooled: int) -> NDArray[np.float32]:
     """Compute power spectrograms of shape (receivers, rows, n_fft), ignoring samples after the last whole row.
 

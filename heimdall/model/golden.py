@@ -3,9 +3,9 @@
 Normally the outputs must match within the vector's tolerances. For a model that searches for the signal automatically,
 it is enough that the fix matches, relative to its own uncertainty.
 
-The limits on the fix are tight if the vector was made with the current feature version, because the compiled kernels
-and numpy differ only in rounding. They are loose for other versions, because registered models must keep working when a
-release improves the estimator.
+The limits on the fix are tight if the vector was made with the current feature version, because machines then differ
+only in rounding. They are loose for other versions, because registered models must keep working when a release improves
+the estimator.
 """
 
 import math

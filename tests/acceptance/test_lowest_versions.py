@@ -44,8 +44,7 @@ def lowest(tmp_path_factory):
     variables = {"UV_SYSTEM_CERTS": "1"} | ({"UV_DEFAULT_INDEX": index} if index else {})
     run(uv, "venv", "--python", sys.executable, folder)
     install = (uv, "pip", "install", "--python", folder / "bin/python", "--resolution", "lowest-direct")
-    # This environment loads the checkout's kernels. Compiling them again would take them from tests that run meanwhile.
-    run(*install, "--editable", f"{ROOT}[worker,gateway]", HEIMDALL_KERNELS="numpy", **variables)
+    run(*install, "--editable", f"{ROOT}[worker,gateway]", **variables)
     (bound,) = re.findall(r'"tenacity>=([\d.]+)', (ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     assert list(folder.glob(f"lib/*/site-packages/tenacity-{bound}*")), "uv has not chosen the lowest versions"
     return folder / "bin"

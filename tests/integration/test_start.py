@@ -60,7 +60,7 @@ def test_each_invalid_setting_is_reported_on_its_own_line() -> None:
 def test_misspelt_variable_warns_and_busy_port_is_fatal(taken: str) -> None:
     """An unknown variable only warns, as other programs may use the prefix. A busy port exits with code 2."""
     done = started(PREFETCH="256", HTTP_PORT=taken)
-    warning, _kernels, refusal = events(done)
+    warning, refusal = events(done)
     assert (warning["event"], warning["level"]) == ("settings.unknown", "warning")
     assert (warning["variable"], warning["resembles"]) == ("HEIMDALL_PREFETCH", "HEIMDALL_PREFETCH_COUNT")
     assert (refusal["event"], refusal["level"], done.returncode) == ("settings.refused", "critical", 2)
@@ -68,10 +68,17 @@ def test_misspelt_variable_warns_and_busy_port_is_fatal(taken: str) -> None:
 
 
 @pytest.mark.slow
+def test_variable_of_a_removed_setting_does_not_stop_the_start(taken: str) -> None:
+    """The worker gets as far as binding its port, which is the last step before it connects."""
+    warning, refusal = events(started(KERNELS="compiled", HTTP_PORT=taken))
+    assert (warning["event"], warning["variable"]) == ("settings.unknown", "HEIMDALL_KERNELS")
+    assert "HEIMDALL_HTTP_PORT" in refusal["error"]
+
+
+@pytest.mark.slow
 def test_ineffective_setting_logs_a_warning(taken: str) -> None:
     """The warning names the ignored variable and the setting that overrides it."""
-    warning, kernels, _ = events(started(MAX_WAIT_MS="50", EAGER="true", HTTP_PORT=taken))
-    assert kernels["event"] == "kernels.chosen"
+    warning, _ = events(started(MAX_WAIT_MS="50", EAGER="true", HTTP_PORT=taken))
     assert (warning["event"], warning["level"]) == ("settings.ignored", "warning")
     assert (warning["variable"], warning["reason"]) == ("HEIMDALL_MAX_WAIT_MS", "HEIMDALL_EAGER is true")
 

@@ -15,7 +15,6 @@ from tests.promises.answers import CORPUS, heimdall, succeed
 from tests.promises.features import SAVED, features
 from tests.promises.record import RELEASED
 from tests.support.children import children_in_process  # noqa: F401
-from tests.support.kernels import using
 
 REMEDY = "raise FEATURES_VERSION, then run `python -m tests.promises.features`"
 
@@ -23,8 +22,7 @@ REMEDY = "raise FEATURES_VERSION, then run `python -m tests.promises.features`"
 def test_features_do_not_change_without_a_version_bump():
     """Computed features match those saved for the current `FEATURES_VERSION`, apart from rounding."""
     assert SAVED.exists(), REMEDY
-    with using("numpy"):  # NumPy is the reference implementation.
-        computed = features()
+    computed = features()
     with np.load(SAVED) as saved:
         assert computed.keys() == set(saved)
         for name, values in computed.items():
@@ -57,18 +55,6 @@ def test_new_golden_vector_records_the_features_version(stored_model):
     succeed(f"model golden {model} {CORPUS}/scene.sigmf-meta -o {model.with_name('new.json')}")
     (vector,) = json.loads(model.with_name("new.json").read_bytes())["golden"]
     assert vector["sigmf"]["global"][VERSION_KEY] == FEATURES_VERSION
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("maker", "worker"), [("numpy", "portable"), ("avx2", "numpy")])
-def test_golden_vector_passes_with_a_different_kernel_implementation(stored_model, maker, worker):
-    """A golden vector made with other kernels passes because the fix agrees, although the residuals differ."""
-    path = stored_model()
-    with using(maker):
-        succeed(f"model golden {path} {CORPUS}/scene.sigmf-meta -o {path.with_name('new.json')}")
-    with using(worker):
-        ran = heimdall(f"model check {path} --contract {path.with_name('new.json')} --max-batch 1 --json")
-    assert ran.exit_code == 0, ran.output
 
 
 def of_this_version(contract):

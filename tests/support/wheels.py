@@ -1,6 +1,5 @@
 """Install the project's wheel, for tests of what users get."""
 
-import os
 import subprocess
 import sys
 import sysconfig
@@ -12,12 +11,11 @@ import pytest
 from tests.support.pages import ROOT
 
 
-def install_wheel(folder, *, with_kernels=True):
+def install_wheel(folder):
     """Install the wheel in a virtual environment that borrows its dependencies, and return its site-packages."""
     pytest.importorskip("hatchling")
     command = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "-w", folder, ROOT]
-    environment = os.environ | ({} if with_kernels else {"HEIMDALL_KERNELS": "numpy"})
-    subprocess.run(command, env=environment, check=True, capture_output=True, timeout=280)
+    subprocess.run(command, check=True, capture_output=True, timeout=280)
     (wheel,) = folder.glob("*.whl")
     venv.create(folder / "venv")
     (site,) = folder.glob("venv/lib/python*/site-packages")

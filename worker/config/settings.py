@@ -210,12 +210,6 @@ class Settings(BaseSettings):
         description="ONNX Runtime's options for each execution provider, as JSON: "
         '`{"CUDAExecutionProvider": {"device_id": 1}}`. See [providers](faster-inference.md#execution-providers).',
     )
-    kernels: Literal["auto", "compiled", "numpy"] = Field(
-        "auto",
-        description="Signal-processing backend. `auto` uses the compiled kernels if they are built, `compiled` "
-        "requires them, and `numpy` disables them. The library, the commands and the build read this "
-        "variable too.",
-    )
     provider_fallback: bool = Field(
         False, description="Serve even if one of the execution providers cannot be started."
     )

@@ -12,7 +12,6 @@ from heimdall.calibration.references import from_capture
 from heimdall.dsp.arrival.searching import search
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.transmitter import Transmitter
-from tests.support.kernels import BUILDS, using
 from tests.support.networks import NS_PER_M, Layout, builtin
 
 RATE_HZ, LENGTH = 1e6, 8192
@@ -65,12 +64,10 @@ def refusal(iq, **fields):
     return str(raised.value)
 
 
-@pytest.mark.parametrize("kernels", ["numpy", *BUILDS])
-def test_loop_is_located_with_any_kernels(kernels):
+def test_loop_is_located():
     """The period need not be whole, and the frequency offsets may exceed the lines' spacing."""
     offsets_hz = np.array([0, 2e4, -300, 40])
-    with using(kernels):
-        fix = builtin().request(capture(loop(symbol(52), 67.3, offsets_hz=offsets_hz)))
+    fix = builtin().request(capture(loop(symbol(52), 67.3, offsets_hz=offsets_hz)))
     assert_located(fix, 67.3, within_m=100)
     assert [arrival.offset_hz for arrival in fix.arrivals] == pytest.approx(offsets_hz - offsets_hz.mean(), abs=60)
 

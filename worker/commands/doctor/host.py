@@ -20,7 +20,6 @@ import onnxruntime as ort
 from onnxruntime.datasets import get_example
 
 from heimdall.doctor.finding import Finding, Findings, Part
-from heimdall.dsp.kernels import KernelsUnavailable, chosen_kernels
 from heimdall.errors import ModelRejected, reason_of
 from heimdall.model.session import OnnxSession
 from heimdall.support.job_errors import ClaimMissing, JobError
@@ -49,7 +48,6 @@ async def examine_host(settings: Settings, environment: Mapping[str, str]) -> Fi
     yield HOST.well("releases", _releases())
     for finding in (
         _providers(settings, environment),
-        _kernels(),
         _descriptors(),
         _memory(settings, memory_limit()),
         *_folders(settings),
@@ -76,27 +74,6 @@ def _releases() -> str:
 
 def _installed(name: str) -> bool:
     return bool(list(importlib.metadata.Distribution.discover(name=name)))
-
-
-def _kernels() -> Finding:
-    remedy = (
-        "install a C compiler and Python's headers, then repeat the `pip install` of Heimdall with the variable "
-        "HEIMDALL_KERNELS=compiled and the options --force-reinstall --no-deps --no-cache-dir "
-        "--no-binary heimdall-worker"
-    )
-    try:
-        kernels = chosen_kernels()
-    except KernelsUnavailable as error:
-        return HOST.wrong("kernels", str(error), remedy)
-    if kernels.fallback_reason:
-        return HOST.note(
-            "kernels",
-            f"numpy is used because {kernels.fallback_reason}; this doubles the built-in model's CPU time",
-            remedy,
-        )
-    return HOST.well(
-        "kernels", f"compiled ({kernels.name})" if kernels.library else "numpy is used, as set by HEIMDALL_KERNELS"
-    )
 
 
 def _providers(settings: Settings, environment: Mapping[str, str]) -> Finding:

@@ -24,7 +24,6 @@ import scipy.fft
 from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, take_bins, tapered, tukey
 from heimdall.dsp.arrival.recordings import Samples
 from heimdall.dsp.arrival.spec import Band
-from heimdall.dsp.kernels import kernel
 
 _TAPER: Final = 0.5
 """Tapered fraction of the Tukey window. It limits leakage from tones while giving most samples full weight."""
@@ -179,7 +178,6 @@ class Baseband(NamedTuple):
     filled: Floats
 
 
-@kernel
 def whitened_baseband(
     iq: Samples, window: npt.NDArray[np.float32], first_bin: int, inside: npt.NDArray[np.float32], size: int
 ) -> Baseband:
@@ -215,7 +213,6 @@ class Peaks(NamedTuple):
     lag_variance: Floats
 
 
-@kernel
 def ambiguity_peaks(  # noqa: PLR0913, PLR0917
     baseband: Samples, filled: Floats, reference: int, reach: int, segment: int, segments: int, n_fft: int, offsets: int
 ) -> Peaks:

@@ -12,7 +12,6 @@ import scipy.fft
 
 from heimdall.dsp.arrival.bins import Floats, phasors, take_bins, tukey
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples
-from heimdall.dsp.kernels import kernel
 from heimdall.dsp.spectrogram.stft import frames_of
 
 _BLOCK_BINS: Final = 256
@@ -130,13 +129,11 @@ class Blocks:
         return found
 
 
-@kernel
 def mixing_windows(window: npt.NDArray[np.float32], turns_per_sample: Floats) -> Samples:
     """Return one complex window per receiver, which also shifts the frequency by its `turns_per_sample`."""
     return phasors(np.zeros(len(turns_per_sample)), turns_per_sample, len(window)) * window
 
 
-@kernel
 def block_spectra(iq: Sequence[Samples], windows: Samples, hop: int, first_bin: int, bins: int) -> Samples:
     """Return a range of bins from each receiver's short-time spectra, with shape (receivers, blocks, bins).
 

@@ -12,7 +12,6 @@ import numpy.typing as npt
 from heimdall.dsp.arrival.bins import TINY, Floats, phasor
 from heimdall.dsp.arrival.recordings import Samples
 from heimdall.dsp.arrival.searching.blocks import CACHED_SAMPLES
-from heimdall.dsp.kernels import kernel
 
 Reals = npt.NDArray[np.float32]
 Indices = npt.NDArray[np.intp]
@@ -70,7 +69,6 @@ class Groups(NamedTuple):
     centroid: Floats
 
 
-@kernel
 def normalise_groups(spectra: Samples, inside: Reals, first_bin: int, turns_per_bin: Floats) -> Groups:
     """Normalise spectra in place: zero constant tones, remove delays, and scale each group to unit power.
 
@@ -147,7 +145,6 @@ class Cells(NamedTuple):
     block_factor: Samples
 
 
-@kernel
 def weighted_cells(spectra: Samples, values: Floats, turns_per_hop: Floats) -> Cells:
     """Compute cross-spectra with the reference, weighted by each group's coherence and each block's noise.
 
@@ -232,7 +229,6 @@ class Coherences(NamedTuple):
     log_amplitude: Floats
 
 
-@kernel
 def pair_coherences(
     spectra: Samples, number: Indices, block_factor: Samples, rotation: Samples, group_power: Reals
 ) -> Coherences:

@@ -12,7 +12,6 @@ import numpy as np
 from heimdall.dsp.arrival.bins import TINY, Floats
 from heimdall.dsp.arrival.searching.cells import MAX_SNR, Complexes
 from heimdall.dsp.arrival.searching.cross_spectra import CrossSpectra
-from heimdall.dsp.kernels import kernel
 
 _CHI2_PER_GROUP: Final = 2
 _CHI2_MARGIN: Final = 20
@@ -98,7 +97,6 @@ class Triangles(NamedTuple):
     score: Floats
 
 
-@kernel
 def closure_statistics(coherence: Complexes, values: Floats) -> Triangles:
     """Compute closure statistics from coherences of shape (groups, receivers, receivers).
 

@@ -6,7 +6,6 @@ import numpy as np
 import numpy.typing as npt
 
 from heimdall.dsp.arrival.bins import TINY
-from heimdall.dsp.kernels import kernel
 
 Levels = npt.NDArray[np.float32]
 
@@ -64,7 +63,6 @@ class MeanSpectra(NamedTuple):
     total_power: float
 
 
-@kernel
 def mean_spectra(power: Levels) -> MeanSpectra:
     """Average spectrograms (R, rows, bins) over time, and find each receiver's noise floor."""
     mean = power.sum(axis=1) / power.shape[1]
@@ -81,7 +79,6 @@ class CommonSpectrum(NamedTuple):
     floor: float
 
 
-@kernel
 def common_spectrum(levels: Levels, needed: int, reach: int) -> CommonSpectrum:
     """Return the level that at least `needed` receivers reach in each bin, with its running median.
 
@@ -109,7 +106,6 @@ class BandLevels(NamedTuple):
     peak: float
 
 
-@kernel
 def band_levels(power: Levels, levels: Levels, gain: Levels, low: int, high: int, needed: int) -> BandLevels:  # noqa: PLR0913, PLR0917
     """Compute the power over time in the bins `low:high`. `levels` and `gain` come from `mean_spectra`."""
     # Steady lines count no more than other bins: they would hide a burst.

@@ -8,7 +8,6 @@ from heimdall.dsp.arrival.bins import TINY, Floats
 from heimdall.dsp.arrival.searching.cells import MAX_SNR, Complexes
 from heimdall.dsp.arrival.searching.echoes import own_tilt_variances, tilts
 from heimdall.dsp.arrival.searching.line_fit import LineFit
-from heimdall.dsp.kernels import kernel
 
 _FITTED_VALUES: Final = 3
 """Bias correction for estimating the SNR from a coherence g that was measured over n independent values.
@@ -71,7 +70,6 @@ class PairFit(NamedTuple):
     misfit: Floats
 
 
-@kernel
 def fit_pairs(  # noqa: PLR0913, PLR0917
     coherence: Complexes,
     log_amplitude: Floats,

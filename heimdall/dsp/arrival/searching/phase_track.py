@@ -20,7 +20,6 @@ import scipy  # It imports `linalg` at first use, which spares workers of other 
 from heimdall.dsp.arrival.bins import TINY, Floats, phasor
 from heimdall.dsp.arrival.recordings import Samples
 from heimdall.dsp.arrival.searching.cells import Complexes, Indices
-from heimdall.dsp.kernels import kernel
 
 _OFFSET_SIGMA_RAD: Final = 0.3
 """Prior standard deviation of the residual frequency offset, in radians per time block.
@@ -111,7 +110,6 @@ class _Slopes(NamedTuple):
         return np.minimum(np.maximum(fitted, -_MAX_STEP), _MAX_STEP), 1 / lag + ratio * ratio * offset_variance
 
 
-@kernel
 def track_phases(cross: Complexes, floor: Floats, frequency: Floats, time: Floats, number: Indices) -> PhaseTrack:
     """Fit each receiver's oscillator phase, frequency offset and lag by generalised least squares.
 
@@ -165,7 +163,6 @@ def track_phases(cross: Complexes, floor: Floats, frequency: Floats, time: Float
     return PhaseTrack(phasor(phase / (-2 * np.pi)), lag, offset, coupling, variance, score, blocks.information)
 
 
-@kernel
 def free_phases(cross: Complexes, frequency: Floats) -> PhaseTrack:
     """Fit the lags with an independent phase per block. This is a fast fit for signals with a stationary spectrum.
 

@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from heimdall.dsp.arrival.bins import TINY, Floats
-from heimdall.dsp.kernels import kernel
 
 _MIN_BLOCKS: Final = 4
 """Minimum number of time blocks for detecting a step in lag: two to fit the step, and two to estimate the noise."""
@@ -83,7 +82,6 @@ class Steps(NamedTuple):
     first_after: int
 
 
-@kernel
 def step_statistics(lag_score: Floats, information: Floats, coherence: Floats, counts: Floats) -> Steps:
     """Find the most significant step in each series by CUSUM. See `steadiness` for the arguments."""
     receivers = len(coherence)

@@ -18,7 +18,6 @@ from heimdall.dsp.arrival.bins import TINY, Floats, chi2_about_mean, largest
 from heimdall.dsp.arrival.searching.delays import Delays
 from heimdall.dsp.arrival.searching.segments import combined
 from heimdall.dsp.arrival.searching.survey import NEEDED
-from heimdall.dsp.kernels import kernel
 
 _PRIOR_ODDS: Final = 0.5
 """Prior odds that a receiver's frequency offset is accompanied by a drift in its delay.
@@ -71,7 +70,6 @@ class Slopes(NamedTuple):
         return 1 / (1 + math.exp(-min(max(odds, -_SURE), _SURE)))
 
 
-@kernel
 def lag_slopes(time_s: Floats, weight: Floats, score: Floats) -> Slopes:
     """Fit a line to each receiver's lags over time. The arguments are as in `BlockLags`."""
     weight, score = weight + TINY, score.copy()

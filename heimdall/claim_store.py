@@ -8,20 +8,18 @@ import asyncio
 import hashlib
 import os
 import re
-import tempfile
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
 from heimdall.errors import CaptureError, HeimdallError
+from heimdall.support.whole_files import replace_whole
 from heimdall.wire.claim import Claim
 
 S3: Final = "s3://"
 FILE: Final = "file://"
 _FORM: Final = "use s3://bucket/prefix, or file:///folder for a folder that the workers see under the same path"
 _KNOWN: Final = re.compile(r"s3://[^/]+(/.*)?|file:///.+")
-_READABLE: Final = 0o644  # For the worker, which runs as another user.
 
 
 class ClaimStore:
@@ -87,19 +85,9 @@ def _put_object(s3: Any, url: str, body: bytes) -> None:
 
 
 def _put_file(path: Path, body: bytes) -> None:
-    """Write to a temporary name, then rename, so that workers never see an incomplete file."""
     try:
-        descriptor, partial = tempfile.mkstemp(prefix=".", dir=path.parent)
+        replace_whole(path, body)  # Workers never see an incomplete file.
     except OSError as error:
         raise HeimdallError(
-            f"{path.parent}: {error.strerror}: the claim-check folder must exist and be writable"
+            f"{path.parent}: {error.strerror}: the claim-check folder must exist, be writable and have room"
         ) from error
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(body)
-        Path(partial).chmod(_READABLE)
-        Path(partial).replace(path)
-    except OSError as error:
-        with suppress(OSError):
-            Path(partial).unlink()
-        raise HeimdallError(f"{path}: {error.strerror}") from error

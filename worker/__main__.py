@@ -26,10 +26,6 @@ from functools import partial
 from secrets import token_hex
 
 try:
-    from worker.memory import import_without_integrations, postpone_unused_imports
-
-    import_without_integrations()
-    postpone_unused_imports()
     import structlog
     import uvloop
     from pydantic import ValidationError

@@ -8,11 +8,8 @@ import asyncio
 import ctypes
 import gc
 import os
-import sys
 import threading
 from contextlib import suppress
-from importlib import import_module
-from importlib.util import LazyLoader, find_spec, module_from_spec
 from pathlib import Path
 from typing import Final
 
@@ -31,13 +28,6 @@ _COLLECT_AFTER: Final = 20_000
 
 A batch creates thousands of objects, but almost no reference cycles. With Python's default of 700, a collection would
 run every few jobs.
-"""
-_UNUSED_MODULES: Final = ("numpy.f2py", "numpy.testing")
-"""Modules that SciPy imports only because it copies all of numpy's names. They take 8 MiB."""
-_UNUSED_INTEGRATIONS: Final = {"structlog": "rich", "redis": "opentelemetry", "tenacity": "tornado"}
-"""Libraries, each with a package that it imports if it is installed, for a feature that the worker does not use.
-
-These packages take 7 MiB, and rich alone a fifteenth of the start time.
 """
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _OWN_CGROUP: Final = Path("/proc/self/cgroup")
@@ -62,27 +52,8 @@ def memory_limit() -> int:
     return min([installed, *(int(limit) for limit in limits if limit.isdecimal())])
 
 
-def import_without_integrations() -> None:
-    """Import the libraries in `_UNUSED_INTEGRATIONS` with their packages hidden. Later imports find those packages."""
-    for library, package in _UNUSED_INTEGRATIONS.items():
-        sys.modules.setdefault(package, None)  # type: ignore[arg-type]
-        try:
-            import_module(library)
-        finally:
-            if sys.modules[package] is None:
-                del sys.modules[package]
 
 
-def postpone_unused_imports() -> None:
-    """Load `_UNUSED_MODULES` only if something uses them. Call it before SciPy is imported."""
-    for name in _UNUSED_MODULES:
-        spec = None if name in sys.modules else find_spec(name)
-        if spec is not None and spec.loader is not None:
-            spec.loader = LazyLoader(spec.loader)
-            module = sys.modules[name] = module_from_spec(spec)
-            spec.loader.exec_module(module)
-            package, _, attribute = name.rpartition(".")
-            setattr(sys.modules[package], attribute, module)
 
 
 def tune_memory() -> None:

@@ -16,7 +16,8 @@ from heimdall.commands.common.parameters import option
 from heimdall.errors import CaptureError
 from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayLimits, GatewayOptions
 from heimdall.gateway.tokens import read_tokens
-from heimdall.text.documents import decode_text, read_bytes
+from heimdall.text.decoding import decode_text
+from heimdall.text.documents import read_bytes
 from heimdall.wire.job import ROUTING_KEY
 
 _EXTRA: Final = ".[gateway]"

@@ -1,6 +1,5 @@
 """Append receivers to a CSV table that the user may have edited, preserving the table's format."""
 
-import codecs
 import csv
 import io
 from collections.abc import Sequence
@@ -9,11 +8,10 @@ from typing import Final
 from heimdall.errors import CaptureError
 from heimdall.geo.maidenhead import locator
 from heimdall.receivers.table import RECEIVER_COLUMNS
-from heimdall.text.documents import decode_text
+from heimdall.text.decoding import TextDecoder
 from heimdall.text.tables import Header, lines_of, parsed
 from heimdall.wire.geo import Receiver
 
-_ENCODINGS: Final = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 _DEGREES: Final = ("latitude", "longitude")
 _LOCATOR_CHARACTERS: Final = 10
 """Length of the Maidenhead locators to write. This is the longest form, with cells of at most 20 m by 40 m."""
@@ -27,7 +25,8 @@ def with_rows(table: bytes, receivers: Sequence[Receiver], where: str) -> bytes:
     Raises:
         CaptureError: it is not a valid table of receivers.
     """
-    lines = list(lines_of(decode_text(table, where)))
+    decoder = TextDecoder(where)
+    lines = list(lines_of(decoder.decode(table, final=True)))
     header = Header.find(lines, where, RECEIVER_COLUMNS, ("name", *_DEGREES))
     *written, last = parsed(header.reader([*lines[header.line :], ""]), where)
     if last:  # The empty line has become part of a cell, as a new row would.
@@ -48,4 +47,4 @@ def with_rows(table: bytes, receivers: Sequence[Receiver], where: str) -> bytes:
             cells["locator"] = locator(*place, _LOCATOR_CHARACTERS)
         unnamed = [""] * (len(header.written) - len(header.fields))
         writer.writerow([*(cells.get(field, "") for field in header.fields), *unnamed])
-    return table + added.getvalue().encode(_ENCODINGS.get(table[:2], "utf-8"))
+    return "".join([*lines, added.getvalue()]).encode(decoder.encoding)

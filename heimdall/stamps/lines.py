@@ -1,6 +1,5 @@
 """Read lines from a pipe as they arrive, and report the pauses between them."""
 
-import codecs
 import io
 import queue
 import time
@@ -10,6 +9,7 @@ from threading import Thread
 from typing import Final, NamedTuple
 
 from heimdall.errors import CaptureError
+from heimdall.text.decoding import TextDecoder
 from heimdall.text.tables import refuse_binary
 from heimdall.wire.job import MAX_JSON_BODY_BYTES
 
@@ -83,23 +83,24 @@ def pieces_of(read: Callable[[int], bytes], where: str) -> Iterator[Piece]:
 
 
 def lines_in(pieces: Iterable[Piece], where: str) -> Iterator[Line | Pause]:
-    """Yield the complete lines in each chunk, followed by a `Pause`. Invalid UTF-8 becomes U+FFFD.
+    """Yield the complete lines in each chunk, followed by a `Pause`.
 
     Raises:
-        CaptureError: the pipe starts like a workbook or a compressed file.
+        CaptureError: the pipe starts like a workbook or a compressed file, or is not in Unicode.
     """
-    decoder = io.IncrementalNewlineDecoder(codecs.getincrementaldecoder("utf-8-sig")("replace"), translate=True)
+    decoder, newlines = TextDecoder(where), io.IncrementalNewlineDecoder(None, translate=True)
     number, clock_s, partial_line = 0, 0.0, ""
     for data, waited_s in pieces:
         if not number and not partial_line:
             refuse_binary(data, where)
-        *complete, partial_line = (partial_line + decoder.decode(data)).split("\n")
+        *complete, partial_line = (partial_line + newlines.decode(decoder.decode(data))).split("\n")
         for text in complete:
             number += 1
             yield _line(number, text)
         partial_line = partial_line[: LONGEST_LINE + 1]
         clock_s += waited_s
         yield Pause(clock_s, bool(partial_line))
+    partial_line += decoder.decode(b"", final=True)
     if partial_line:
         yield _line(number + 1, partial_line)
 

@@ -30,7 +30,7 @@ def write_whole(path: Path, content: bytes, *, mode: int | None = None) -> None:
         OSError: it cannot be written. A regular file keeps its old content.
     """
     if not path.exists():
-        _replace(path.resolve(), content, mode)
+        replace_whole(path.resolve(), content, mode=mode)
     elif not (path.is_file() and os.access(path, os.R_OK | os.W_OK)):
         path.write_bytes(content)
     elif (descriptor := _descriptor_behind(path)) is not None:
@@ -40,7 +40,7 @@ def write_whole(path: Path, content: bytes, *, mode: int | None = None) -> None:
         _overwrite(path, content, mode)
     else:
         try:
-            _replace(path.resolve(), content, mode)
+            replace_whole(path.resolve(), content, mode=mode, rights_of=path)
         except OSError as error:
             if error.errno not in _NOT_REPLACEABLE:
                 raise
@@ -56,17 +56,25 @@ def _descriptor_behind(path: Path) -> int | None:
     return _descriptor_behind(path.parent / path.readlink()) if path.is_symlink() else None
 
 
-def _replace(path: Path, content: bytes, mode: int | None) -> None:
+def replace_whole(path: Path, content: bytes, *, mode: int | None = None, rights_of: Path | None = None) -> None:
+    """Put a new file under a name atomically, in place of whatever has that name.
+
+    Args:
+        mode: its permissions. By default, the umask decides.
+        rights_of: a file whose owner and permissions it gets.
+
+    Raises:
+        OSError: it cannot be written.
+    """
     draft = path.with_name(f".{os.urandom(8).hex()}.part")
-    exists = path.exists()
     try:
-        draft.touch(0o600 if exists or mode is not None else 0o666)
+        draft.touch(0o666 if rights_of is None and mode is None else 0o600)
         with draft.open("wb") as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-        if exists:
-            _copy_access_rights(path, draft)
+        if rights_of is not None:
+            _copy_access_rights(rights_of, draft)
         if mode is not None:
             draft.chmod(mode)
         draft.replace(path)

@@ -1,4 +1,4 @@
-"""Read text, JSON and GeoJSON leniently, accepting byte order marks, NaN and unknown fields."""
+"""Read JSON and GeoJSON files as people and programs save them, accepting NaN and unknown fields."""
 
 import json
 import math
@@ -11,15 +11,14 @@ import orjson
 from pydantic import BaseModel, ValidationError
 
 from heimdall.errors import CaptureError
+from heimdall.text.decoding import decode_text
 from heimdall.wire.geo import Point
 from heimdall.wire.validation import explain
 
 Model = TypeVar("Model", bound=BaseModel)
 
-_BOM: Final = b"\xef\xbb\xbf"
-_BOMS: Final = ((_BOM, "utf-8-sig"), (b"\xff\xfe", "utf-16"), (b"\xfe\xff", "utf-16"))
-_DIGITS: Final = 18
-"""The largest number of decimal digits that always fits in a 64-bit integer."""
+_INTEGERS: Final = range(-(2**63), 2**64)
+"""The integers that can be sent on in JSON. Larger ones become floats."""
 _AXES: Final = 3
 _READ: Final = frozenset({"type", "coordinates"})
 
@@ -41,44 +40,23 @@ def read_bytes(path: Path, where: str) -> bytes:
         raise CaptureError(f"{where}: {error}") from None
 
 
-def decode_text(data: bytes, where: str) -> str:
-    """Decode a text file: UTF-8, unless its byte order mark says otherwise.
-
-    Args:
-        where: the file's name, for error messages.
-
-    Raises:
-        CaptureError: the file has another encoding.
-    """
-    encoding = next((name for mark, name in _BOMS if data.startswith(mark)), "utf-8")
-    try:
-        return data.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise CaptureError(f"{where}: line {line} is not in UTF-8: save the file as UTF-8") from None
 
 
-def parse_json(text: bytes, where: str) -> Any:
+def parse_json(data: bytes, where: str) -> Any:
     """Parse JSON; NaN, infinity and numbers out of range become null.
 
     Args:
-        text: UTF-8, with or without a byte order mark.
         where: the file's name, for error messages.
 
     Raises:
         CaptureError: it is not JSON.
     """
-    text = text.removeprefix(_BOM)
-    try:
-        return orjson.loads(text)
-    except orjson.JSONDecodeError as error:
-        strict = str(error)
+    text = decode_text(data, where)
     try:
         document = json.loads(text, parse_constant=lambda _: None, parse_float=_finite, parse_int=_integer)
-        # orjson refuses lone surrogates, which could not be sent.
-        orjson.dumps(document)
-    except (ValueError, TypeError, RecursionError):
-        raise CaptureError(f"{where}: not valid JSON: {strict}") from None
+        orjson.dumps(document)  # It refuses what could not be sent on: lone surrogates, and very deep nesting.
+    except (ValueError, TypeError, RecursionError) as error:
+        raise CaptureError(f"{where}: not valid JSON: {error}") from None
     return document
 
 
@@ -109,7 +87,8 @@ def _finite(text: str) -> float | None:
 
 
 def _integer(text: str) -> int | float | None:
-    return int(text) if len(text) <= _DIGITS else _finite(text)
+    number = _finite(text)
+    return int(text) if number is not None and int(text) in _INTEGERS else number
 
 
 @dataclass(frozen=True, slots=True)

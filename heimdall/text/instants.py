@@ -1,18 +1,15 @@
 """Parse and format timestamps, accepting common variations of ISO 8601."""
 
 import re
+from datetime import datetime
 from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.support.message import Message
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 
-_WRITTEN: Final = re.compile(
-    r"(?P<date>\d{4}-\d{2}-\d{2})[Tt ]+(?P<minute>\d{2}:\d{2}):(?P<second>\d{2})(?:[.,](?P<fraction>\d{1,18}))?"
-    r" *(?P<zone>[Zz]|UTC|[+-]\d{2}(?::?\d{2})?)?",
-    re.ASCII,
-)
-_LEAP_SECOND: Final = "60"
+_SECONDS: Final = re.compile(r"(?<=\d\d:\d\d:)([0-5]\d|60)(?:[.,](\d+))?(?!\d)", re.ASCII)
+"""The seconds of a time. They are read apart, because `datetime` drops nanoseconds and refuses a leap second."""
 
 
 def read_instant(text: str, where: str) -> int:
@@ -28,15 +25,15 @@ def read_instant(text: str, where: str) -> int:
     Raises:
         CaptureError: it is not a valid time.
     """
-    match = _WRITTEN.fullmatch(text.strip())
-    leap = match is not None and match["second"] == _LEAP_SECOND
     try:
-        instant_ns = parse_datetime_ns(text if match is None else _canonical(match, leap=leap))
+        before, whole, fraction, zone = _SECONDS.split(" ".join(text.upper().split()), maxsplit=1)
+        minute = datetime.fromisoformat(f"{before}00{zone.strip().replace('UTC', 'Z')}")
+        minute_ns = parse_datetime_ns(minute.isoformat())
     except ValueError:
         raise CaptureError(
             Message(where, f": {text[:64]!r} is not an ISO 8601 date and time such as 2020-01-09T15:00:02.123456789Z")
         ) from None
-    return instant_ns + NANOSECONDS if leap else instant_ns
+    return minute_ns + int(whole) * NANOSECONDS + int((fraction or "").ljust(9, "0")[:9])
 
 
 def write_instant(instant_ns: int, where: str) -> str:
@@ -55,14 +52,5 @@ def write_instant(instant_ns: int, where: str) -> str:
     return text
 
 
-def _canonical(match: re.Match[str], *, leap: bool) -> str:
-    second = "59" if leap else match["second"]
-    fraction = f".{match['fraction']}" if match["fraction"] else ""
-    return f"{match['date']}T{match['minute']}:{second}{fraction}{_zone(match['zone'])}"
 
 
-def _zone(written: str | None) -> str:
-    if written is None or written.upper() in {"Z", "UTC"}:
-        return "Z"
-    digits = written[1:].replace(":", "").ljust(4, "0")
-    return f"{written[0]}{digits[:2]}:{digits[2:]}"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from heimdall.errors import CaptureError
 from heimdall.geo.degrees import Axis, parse_degrees
-from heimdall.text.documents import decode_text
+from heimdall.text.decoding import decode_text
 from heimdall.wire.text import printable
 
 if TYPE_CHECKING:

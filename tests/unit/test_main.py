@@ -12,7 +12,6 @@ def python(program):
 START = """
 import gc, os, signal, sys, worker.__main__
 print(gc.isenabled(), gc.get_freeze_count() > len(gc.get_objects()))
-print(sorted({"opentelemetry", "rich", "tornado"} & set(sys.modules)))
 os.kill(os.getpid(), signal.SIGHUP)
 print(signal.getsignal(signal.SIGINT) not in (signal.default_int_handler, signal.SIG_DFL), flush=True)
 os.kill(os.getpid(), signal.SIGTERM)
@@ -21,9 +20,9 @@ print("after SIGTERM")
 
 
 def test_startup_configures_garbage_collection_and_signals():
-    """Startup freezes imported objects, loads no unused package, ignores SIGHUP and exits on SIGTERM."""
+    """Startup freezes imported objects, ignores SIGHUP and exits on SIGTERM."""
     done = python(START)
-    assert (done.returncode, done.stdout, done.stderr) == (0, "True True\n[]\nTrue\n", "")
+    assert (done.returncode, done.stdout, done.stderr) == (0, "True True\nTrue\n", "")
 
 
 def test_missing_worker_extra_prints_an_install_hint():

@@ -34,7 +34,7 @@ from worker.rollout.trial import Observation, Timing
 from worker.rollout.verdict import PROVING_JOBS
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.evidence import EvidenceStore
-from worker.telemetry.metrics import Metrics
+from worker.telemetry.metrics import Metrics, observe_all
 from worker.telemetry.performance import Performance
 
 log = structlog.get_logger(__name__)
@@ -219,7 +219,7 @@ class Examiner:
         observations = await self._stage.run(examine)
         self.trials.add(candidate, production, observations)
         differences = [seen.difference for seen in observations if seen.difference]
-        self.metrics.compared_distance.labels(candidate.label).observe_all([each.distance_m for each in differences])
+        observe_all(self.metrics.compared_distance.labels(candidate.label), [each.distance_m for each in differences])
         self.metrics.contradictions.labels(candidate.label).inc(sum(each.contradicts for each in differences))
         pairs = [pair for sides in zip(theirs, ours, strict=True) for pair in zip(*sides, strict=True)]
         self._report(candidate, pairs, is_shadow=candidate is rollout.shadow)

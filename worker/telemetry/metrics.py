@@ -8,15 +8,13 @@ the names that existing dashboards of the Heimdall system use.
 """
 
 import collections
-from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import product
 from typing import Any, Final, cast, get_args
 
-import prometheus_client
-from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollector, generate_latest
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector, generate_latest
 from prometheus_client.metrics import MetricWrapperBase
 
 from heimdall.wire.problems import ErrorCode
@@ -49,22 +47,10 @@ RATIOS: Final = (0.1, 0.3, 0.5, 0.8, 1.25, 2.0, 3.0, 10.0)
 STAGES: Final = ("queue", "decode", "features", "inference", "geometry", "store", "reply", "total")
 
 
-class Histogram(prometheus_client.Histogram):
-    """A Prometheus histogram that can record many values at once, avoiding the two locks of each `observe` call.
-
-    This relies on private attributes of prometheus-client, so pyproject.toml bounds its version, and a test compares
-    the result with `observe`.
-    """
-
-    def observe_all(self, amounts: Sequence[float]) -> None:
-        """Observe several values."""
-        self._sum.inc(sum(amounts))
-        ordered, start = sorted(amounts), 0
-        while start < len(ordered):  # One search for each occupied bucket: the values of a batch are close together.
-            bucket = bisect_left(self._upper_bounds, ordered[start])
-            end = bisect_right(ordered, self._upper_bounds[bucket], lo=start + 1)
-            self._buckets[bucket].inc(end - start)
-            start = end
+def observe_all(histogram: Histogram, amounts: Iterable[float]) -> None:
+    """Observe several values."""
+    for amount in amounts:
+        histogram.observe(amount)
 
 
 @dataclass(frozen=True, slots=True)
@@ -405,7 +391,7 @@ class Metrics:
     def took(self, totals_s: Sequence[float], *, urgent: bool) -> None:
         """Record the times from delivery to acknowledgement of successful jobs of one priority."""
         if totals_s:
-            self._job_seconds[urgent].observe_all(totals_s)
+            observe_all(self._job_seconds[urgent], totals_s)
 
     def ended(self, *, results: int, errors: int) -> None:
         """Count finished jobs, separately for results and errors."""
@@ -414,20 +400,20 @@ class Metrics:
 
     def located(self, version: str, totals_s: Sequence[float], steps: Iterable[tuple[str, Sequence[float]]]) -> None:
         """Record the processing times of successful jobs in seconds, both in total and for each step."""
-        self.job.labels(version).observe_all(totals_s)
-        self.up_inference.observe_all([1000 * total_s for total_s in totals_s])
-        self._stages["total"].observe_all(totals_s)
+        observe_all(self.job.labels(version), totals_s)
+        observe_all(self.up_inference, [1000 * total_s for total_s in totals_s])
+        observe_all(self._stages["total"], totals_s)
         for name, seconds in steps:
-            self._stages[name].observe_all(seconds)
+            observe_all(self._stages[name], seconds)
 
     def fixed(self, version: str, areas_m2: Sequence[float]) -> None:
         """Observe the area of each fix's 1-sigma ellipse, in square metres."""
-        self.ellipse_area.labels(version).observe_all(areas_m2)
+        observe_all(self.ellipse_area.labels(version), areas_m2)
 
     def scored(self, version: str, errors_m: Sequence[float], covered: int, no_fixes: int) -> None:
         """Record accuracy against ground truth: position errors, 95 % ellipse coverage, and items that got no fix."""
         self.truth_no_fix.labels(version).inc(no_fixes)
-        self.truth_error.labels(version).observe_all(errors_m)
+        observe_all(self.truth_error.labels(version), errors_m)
         self.truth_covered.labels(version).inc(covered)
 
     def flagged(self, flags: Iterable[str]) -> None:

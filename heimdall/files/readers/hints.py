@@ -9,6 +9,8 @@ from heimdall.errors import CaptureError
 from heimdall.files.notes import Routine
 from heimdall.files.reading import ReadOptions, given_start_ns
 from heimdall.files.sidecars import is_file, sibling
+from heimdall.text.decoding import decode_text
+from heimdall.text.documents import read_bytes
 from heimdall.text.instants import read_instant
 
 _UNIT: Final = {"": 1.0, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
@@ -105,10 +107,7 @@ def hints_in_name(name: str) -> Hints:
 
 
 def _portapack(text: Path) -> Hints:
-    try:
-        lines = text.read_text("utf-8", errors="replace").splitlines()
-    except OSError as error:
-        raise CaptureError(f"{text}: {error.strerror}") from None
+    lines = decode_text(read_bytes(text, str(text)), str(text)).splitlines()
     fields = {key.strip(): value.strip() for key, _, value in (line.partition("=") for line in lines[:100])}
     return Hints(text.name, _positive(fields.get("sample_rate")), _positive(fields.get("center_frequency")))
 

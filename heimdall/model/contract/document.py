@@ -3,7 +3,6 @@
 It is read and validated once, when a version is loaded.
 """
 
-import codecs
 from typing import Any, Final, Literal, Self
 
 import orjson
@@ -28,6 +27,8 @@ from heimdall.model.contract.inputs import (
 )
 from heimdall.model.contract.receivers import ReceiverSet, Slots
 from heimdall.model.contract.timing import Timing
+from heimdall.errors import CaptureError
+from heimdall.text.decoding import decode_text
 from heimdall.wire.geo import Latitude, Longitude
 from heimdall.wire.transmitter import Transmitter
 
@@ -38,12 +39,15 @@ QUANTISED_FROM: Final = "quantized_from"
 
 
 def parse_contract(text: bytes) -> Any:
-    """Parse a contract's JSON, which editors may have saved with a byte order mark.
+    """Parse a contract's JSON, in any encoding that an editor or a shell may have saved it in.
 
     Raises:
         orjson.JSONDecodeError: it is not JSON.
     """
-    return orjson.loads(text.removeprefix(codecs.BOM_UTF8))
+    try:
+        return orjson.loads(decode_text(text, "its text"))
+    except CaptureError as error:
+        raise orjson.JSONDecodeError(str(error), "", 0) from None
 
 
 PositionAxis = Literal["latitude", "longitude", "north", "east"]

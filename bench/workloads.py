@@ -22,7 +22,7 @@ from heimdall.wire.time import format_datetime_ns
 
 MODELS: Final = Path("out/bench/models")
 TIMING_MODEL: Final = Path(__file__).with_name("timing.onnx")
-"""Path of the TDOA model from release 0.2.0, which defines no quality checks.
+"""Path of a TDOA model that defines no quality checks.
 
 The file never changes, so that benchmarks of different commits are comparable.
 """

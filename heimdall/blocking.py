@@ -9,7 +9,6 @@ from heimdall.capture import Capture
 from heimdall.client import DEFAULT_CONCURRENCY, ConcurrentJobs, HeimdallClient, PublishedJobs, set_connect_timeout
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.options import DEFAULT_OUTSTANDING, JobOptions, PublishOptions
-from heimdall.steps.pipeline import refuse_shared_job_id
 from heimdall.steps.prepare import Locatable
 from heimdall.support.loop_thread import LoopThread
 from heimdall.wire.job import ROUTING_KEY
@@ -106,7 +105,6 @@ class BlockingClient:
         Raises:
             CaptureError: `job_id` is given, which names only one job.
         """
-        refuse_shared_job_id(options)
         loop, jobs = self._opened(), ConcurrentJobs(self._client, concurrency, options)
         try:
             for batch in jobs.batches(captures):

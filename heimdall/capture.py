@@ -17,7 +17,6 @@ from heimdall.dsp.streamed import Oscillator, StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.iq import decode, encode, sample_bytes
 from heimdall.receivers.listed import clock_of, listed
-from heimdall.receivers.listed import receiver as receiver  # noqa: PLC0414 - its released place
 from heimdall.receivers.steadying import oscillators_of
 from heimdall.receivers.table import read_receivers
 from heimdall.support import option

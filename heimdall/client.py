@@ -4,7 +4,6 @@ import asyncio
 import logging
 import sys
 from collections.abc import AsyncIterable, Callable, Iterable, Iterator, Mapping
-from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
@@ -32,21 +31,19 @@ from heimdall.options import (
 from heimdall.receivers.listed import clock_of
 from heimdall.steps.cut import batches_of
 from heimdall.steps.job_ids import DistinctJobIds
-from heimdall.steps.pipeline import SHARED_JOB_ID, Request, after_transport, before_transport, with_job_id
+from heimdall.steps.pipeline import Request, after_transport, before_transport, refuse_shared_job_id, with_job_id
 from heimdall.steps.pool import with_pool
-from heimdall.steps.prepare import Locatable, job_of, transmission_of
+from heimdall.steps.prepare import Locatable, transmission_of
 from heimdall.steps.queue import QueueTransport, is_batch
 from heimdall.steps.review import Review
 from heimdall.transmission import Transmission
-from heimdall.wire.job import JOB_ID, ROUTING_KEY, Arrivals, Priority
+from heimdall.wire.job import ROUTING_KEY, Arrivals
 from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 
 logger = logging.getLogger(__name__)
 
 DEFAULT_CONCURRENCY: Final = 32
 _SEVERAL_SAMPLES: Final = "the capture has windows: use locate_batch, which locates each of them"
-_PRIORITY: Final[ContextVar[Priority]] = ContextVar("priority", default="urgent")
-"""The default priority of a call. `locate_many` sets it here, since a subclass's `locate` may not take the option."""
 
 
 class HeimdallClient:
@@ -79,9 +76,7 @@ class HeimdallClient:
         self._transport = QueueTransport(self)
 
     def __repr__(self) -> str:
-        if (connection := _connection_of(self)) is None:
-            return super().__repr__()
-        return f"<{type(self).__name__}: {connection}, routing key {connection.routing_key}>"
+        return f"<{type(self).__name__}: {self._connection}, routing key {self._connection.routing_key}>"
 
     async def __aenter__(self) -> Self:
         """Connect.
@@ -144,9 +139,10 @@ class HeimdallClient:
 
         Returns:
             For each capture, in order, its result or the error that `locate` would raise.
+
+        Raises:
+            CaptureError: `job_id` is given, which names only one job.
         """
-        if options.get("job_id") is not None:  # Released programs may pass it, so it is not refused.
-            logger.warning("%s", SHARED_JOB_ID)
         jobs = ConcurrentJobs(self, concurrency, options)
         try:
             for batch in jobs.batches(captures):
@@ -158,8 +154,8 @@ class HeimdallClient:
     async def request(self, capture: Locatable, **options: Unpack[JobOptions]) -> JobResult:
         """Locate a capture, as a single or batch job. Raises the same errors as `locate`."""
         check_options(options, JobOptions.__annotations__)
-        (request,) = await _requests([_identified(capture, options.get("job_id"))], options)
-        answer = await self._transport.result(request, with_priority(options, _PRIORITY.get()))
+        (request,) = await _requests([with_job_id(capture, options.get("job_id"))], options)
+        answer = await self._transport.result(request, with_priority(options, "urgent"))
         (outcome,) = after_transport([request], [answer], report=options.get("report"))
         return cast(JobResult, outcome.result)
 
@@ -249,7 +245,7 @@ class HeimdallClient:
         A large body is first uploaded to the claim-check store, and the message carries only a reference to it.
         """
         check_options(options, PublishOptions.__annotations__)
-        (request,) = await _requests([_identified(capture, job_id)], options)
+        (request,) = await _requests([with_job_id(capture, job_id)], options)
         store = options.get("store")
         job = self._transport.message(
             request,
@@ -274,10 +270,11 @@ class ConcurrentJobs:
 
     def __init__(self, client: HeimdallClient, concurrency: int, options: JobOptions) -> None:
         check_options(options, JobOptions.__annotations__)
-        self._client = client
+        refuse_shared_job_id(options)
+        self._transport = QueueTransport(client)
         self._is_own_report = options.get("report") is None
         self._report = options.get("report") or InputReport()
-        self._options: JobOptions = with_pool(options) | {"report": self._report}
+        self._options: JobOptions = with_priority(with_pool(options), "normal") | {"report": self._report}
         self._slots = places(concurrency)
         self._review = Review(self._report)
         self._distinct = DistinctJobIds()
@@ -298,7 +295,7 @@ class ConcurrentJobs:
         for request in requests:
             if request.error is None:
                 await self._slots.acquire()
-                task = asyncio.create_task(self._answer(request))
+                task = asyncio.create_task(self._transport.answer(request, self._options))
                 task.add_done_callback(lambda _: self._slots.release())
                 tasks.append(task)
 
@@ -317,26 +314,8 @@ class ConcurrentJobs:
             for task in tasks:
                 task.cancel()
 
-    async def _answer(self, request: Request) -> JobResult | HeimdallError:
-        """Locate one request, and return its result or error. This calls `locate`, which a subclass may override."""
-        _PRIORITY.set("normal")  # For this task alone.
-        options = self._options.copy()
-        # The steps for the whole batch have applied these.
-        options.pop("report", None)
-        options.pop("stationary", None)
-        if request.transmission.job_id is not None:
-            options["job_id"] = request.transmission.job_id
-        if request.within is not None:
-            options["within"] = request.within
-        try:
-            return await self._client.locate(job_of(request.transmission), **options)
-        except HeimdallError as error:
-            return error
-
     def _single(self, capture: Locatable) -> Transmission:
-        transmission = _identified(capture, self._options.get("job_id"))
-        if self._options.get("job_id") is None:
-            transmission = self._distinct.assign(transmission)
+        transmission = self._distinct.assign(transmission_of(capture))
         return replace(transmission, job=CaptureError(_SEVERAL_SAMPLES)) if is_batch(transmission.job) else transmission
 
 
@@ -358,9 +337,7 @@ class PublishedJobs:
 
     async def submit(self, capture: Locatable) -> None:
         """Start publishing a capture, first waiting if too many earlier jobs are still unconfirmed."""
-        if isinstance(capture, Transmission):  # Anything else has no id, and reaches a subclass's `prepared` as it is.
-            capture = self._distinct.assign(_identified(capture, None))
-        job = await self._client.prepared(capture, None, self._options)
+        job = await self._client.prepared(self._distinct.assign(transmission_of(capture)), None, self._options)
         await self._sender.submit(job, partial(self._confirmed, job.job_id))
         self._job_ids.append(job.job_id)
 
@@ -376,30 +353,11 @@ class PublishedJobs:
 
 def set_connect_timeout(client: HeimdallClient, timeout: float | None) -> None:
     """Replace the `connect_timeout` that a client was made with."""
-    if (connection := _connection_of(client)) is not None:
-        connection.timeout = time_limit_s("connect_timeout", timeout)
-
-
-def _connection_of(client: HeimdallClient) -> Connection | None:
-    """Return a client's connection, or None for a user's test double that did not run the constructor."""
-    return getattr(client, "_connection", None)
+    client._connection.timeout = time_limit_s("connect_timeout", timeout)  # noqa: SLF001 - for `BlockingClient`
 
 
 def _patience_s(options: PublishOptions) -> float:
     return time_limit_s("patience_s", options.get("patience_s", DEFAULT_PATIENCE_S))
-
-
-def _identified(capture: Locatable, job_id: str | None) -> Transmission:
-    """Convert the input to a `Transmission`, and give it `job_id` if that is set.
-
-    If the transmission's own id is invalid, it is dropped with a warning. Earlier releases ignored that id, so it must
-    not fail the job.
-    """
-    transmission = with_job_id(capture, job_id)
-    if job_id is None and transmission.job_id is not None and not JOB_ID.fullmatch(str(transmission.job_id)):
-        logger.warning("the transmission's job_id %r is not valid: the job gets a new one", transmission.job_id)
-        return replace(transmission, job_id=None)
-    return transmission
 
 
 async def _requests(

@@ -52,10 +52,6 @@ def memory_limit() -> int:
     return min([installed, *(int(limit) for limit in limits if limit.isdecimal())])
 
 
-
-
-
-
 def tune_memory() -> None:
     """Collect garbage less often, and keep freed buffers for reuse. Call it when everything is loaded."""
     # Imported modules and the model are never freed, but a full collection would traverse them for 70 ms each time.

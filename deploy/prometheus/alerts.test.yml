@@ -1,5 +1,4 @@
 # Run by `promtool test rules alerts.test.yml`: each alert is quiet while all is well, and fires when it should.
-# A worker without heimdall_assignment_info is one of an older release.
 
 rule_files: [alerts.yml]
 evaluation_interval: 1m
@@ -9,6 +8,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'heimdall_queue_age_seconds_bucket{job="heimdall-worker",instance="w:8080",le="0.1"}'
         values: 0+60x20 1200x40
@@ -34,6 +35,8 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
         values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x200
       - series: 'heimdall_queue_age_seconds_bucket{job="heimdall-worker",instance="w:8080",le="5.0"}'
         values: 0+30x20 600 600+30x40
       - series: 'heimdall_queue_age_seconds_bucket{job="heimdall-worker",instance="w:8080",le="30.0"}'
@@ -47,6 +50,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x20
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x20
       - series: 'rabbitmq_detailed_queue_messages{queue="heimdall.inference"}'
         values: 1x20
@@ -92,6 +97,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'rabbitmq_detailed_queue_messages{queue="heimdall.inference"}'
         values: 0x20 _x40
@@ -169,6 +176,8 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
         values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x200
       - series: 'heimdall_jobs_total{job="heimdall-worker",instance="w:8080",outcome="result"}'
         values: 0+60x60
       - series: 'heimdall_jobs_total{job="heimdall-worker",instance="w:8080",outcome="error"}'
@@ -187,6 +196,8 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
         values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x200
       - series: 'heimdall_jobs_total{job="heimdall-worker",instance="w:8080",outcome="error"}'
         values: 0+60x60
       - series: 'heimdall_errors_total{job="heimdall-worker",instance="w:8080",code="no_common_signal"}'
@@ -197,6 +208,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="0.5"}'
         values: 0+60x20 1200x40
@@ -228,6 +241,8 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
         values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x200
       - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="0.5"}'
         values: 0+60x60
       - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="30.0"}'
@@ -255,6 +270,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'heimdall_priority_job_seconds_bucket{instance="w:8080",priority="urgent",le="0.5"}'
         values: 0+60x60
@@ -320,6 +337,8 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
         values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x200
       - series: 'heimdall_deliveries_total{instance="w:8080"}'
         values: 0+150x200
       - series: 'heimdall_shed_jobs_total{instance="w:8080"}'
@@ -337,6 +356,8 @@ tests:
     interval: 15s
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x100
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x100
       - series: 'heimdall_deliveries_total{instance="w:8080"}'
         values: 0+150x100
@@ -426,6 +447,8 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
         values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x200
       - series: 'heimdall_consuming{job="heimdall-worker",instance="w:8080"}'
         values: 1x20 0x40
     alert_rule_test:
@@ -442,7 +465,11 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="v:8080"}'
         values: 1x200
+      - series: 'heimdall_assignment_info{instance="v:8080",queue="heimdall.inference"}'
+        values: 1x200
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'heimdall_consuming{job="heimdall-worker",instance="v:8080"}'
         values: 1x40 0x20
@@ -539,10 +566,14 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{job="heimdall-worker",instance="w:8080",worker="w"}'
         values: 1x60
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x60
       - series: 'heimdall_broker_connects_total{job="heimdall-worker",instance="w:8080"}'
         values: 1x20 1+2x40
       # Two processes, each of which reconnects four times.
       - series: 'heimdall_worker_info{job="heimdall-worker",instance="v:8080",worker="v-1"}'
+        values: 1x60
+      - series: 'heimdall_assignment_info{instance="v:8080",queue="heimdall.inference"}'
         values: 1x60
       - series: 'heimdall_worker_info{job="heimdall-worker",instance="v:8080",worker="v-2"}'
         values: 1x60
@@ -575,6 +606,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'heimdall_model_rollbacks_total{job="heimdall-worker",instance="w:8080",alias="canary"}'
         values: 0x20 1x40
@@ -613,6 +646,8 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
         values: 1x60
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x60
       - series: 'heimdall_undeliverable_replies_total{job="heimdall-worker",instance="w:8080"}'
         values: 0x20 0+5x40
     alert_rule_test:
@@ -628,6 +663,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'heimdall_samples_total{job="heimdall-worker",instance="w:8080",version="1"}'
         values: 0+10x80
@@ -665,6 +702,8 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
         values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x200
       - series: 'heimdall_truth_error_meters_count{job="heimdall-worker",instance="w:8080",version="1"}'
         values: 0+20x150
       - series: 'heimdall_truth_covered_total{job="heimdall-worker",instance="w:8080",version="1"}'
@@ -686,6 +725,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'heimdall_jobs_total{instance="w:8080"}'
         values: 0+100x130
@@ -709,6 +750,8 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
         values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x200
       - series: 'heimdall_jobs_total{instance="w:8080"}'
         values: 0+100x130
       - series: 'heimdall_model_info{instance="w:8080",name="heimdall",alias="production",version="1"}'
@@ -723,6 +766,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'heimdall_jobs_total{instance="w:8080"}'
         values: 0+100x130
@@ -758,6 +803,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'heimdall_truth_jobs_total{instance="w:8080",result="scored"}'
         values: 0+9x30 270x30
@@ -807,6 +854,8 @@ tests:
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
         values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
+        values: 1x200
       - series: 'heimdall_model_info{instance="w:8080",version="8",alias="shadow"}'
         values: 1x60
       - series: 'heimdall_compared_distance_meters_count{instance="w:8080",version="8"}'
@@ -826,6 +875,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'heimdall_worker_info{instance="w:8080"}'
+        values: 1x200
+      - series: 'heimdall_assignment_info{instance="w:8080",queue="heimdall.inference"}'
         values: 1x200
       - series: 'heimdall_receiver_fault{instance="w:8080",receiver="Fiano",kind="absent"}'
         values: 0x9 1x10

@@ -3,11 +3,10 @@ groups:
   - name: heimdall
     rules:
       # Each worker's model (`name`) and job queue. Alerts join with it, so that one model's figures never hide another's.
-      # A worker that has gone is remembered for a day. One of an older release counts as the default queue's.
+      # A worker that has gone is remembered for a day.
       - record: heimdall:worker:info
         expr: >-
           topk by (instance) (1, max by (instance, name, queue) (heimdall_assignment_info))
-          or on (instance) label_replace(max by (instance) (heimdall_worker_info), "queue", "heimdall.inference", "", "")
           or on (instance) topk by (instance) (1, max by (instance, name, queue) (max_over_time(heimdall_assignment_info[1d])))
       # The job queues: those of the workers, and all whose name begins like the default.
       - record: heimdall:job_queue:info

@@ -143,9 +143,9 @@ def _ask(  # noqa: PLR0913 - the command's options
             advance(len(notes))
 
         async def run() -> list[Scene]:
-            async with backend.open(min(time_limit_s("timeout", options["timeout"]), 10.0)) as requester:
+            async with backend.open(min(time_limit_s("timeout", options["timeout"]), 10.0)) as client:
                 at_once = 1 if backend.is_local else concurrency
-                return await ask_all(requester, labelled, options, concurrency=at_once, done=done, as_beacons=beacons)
+                return await ask_all(client, labelled, options, concurrency=at_once, done=done, as_beacons=beacons)
 
         scenes = asyncio.run(run()) if labelled else []
     _print_some([note for some in notes for note in some], "", messages, "dim")

@@ -7,12 +7,12 @@ from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Annotated, Final
 
+from heimdall.client import HeimdallClient
 from heimdall.commands.common.backend import BackendOptions
 from heimdall.commands.common.parameters import DEFAULT_URL, RoutingKey, Url, option
 from heimdall.errors import CaptureError, ModelRejected
 from heimdall.local import load_here
 from heimdall.model.addresses import ADDRESS_HELP, CONTRACT_HELP, MLFLOW_SCHEMES, names_builtin
-from heimdall.options import Requester
 from heimdall.steps.locate import Here
 from heimdall.wire.job import ROUTING_KEY
 
@@ -44,7 +44,7 @@ class EvaluatedModel:
         """Whether the model runs in this process."""
         return self.local or self.model is not None
 
-    def open(self, timeout: float) -> AbstractAsyncContextManager[Requester]:
+    def open(self, timeout: float) -> AbstractAsyncContextManager[HeimdallClient | Here]:
         """Load the model, or connect to the broker within `timeout` seconds.
 
         Raises:

@@ -21,7 +21,7 @@ from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import read_reply
 from heimdall.amqp.rpc import RpcClient
 from heimdall.amqp.subscriber import subscribe
-from heimdall.capture import Capture, receiver
+from heimdall.capture import Capture
 from heimdall.doctor import passwords
 from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.doctor.round_trip import examine_broker_round_trip
@@ -34,6 +34,7 @@ from heimdall.errors import (
     PublishRefused,
 )
 from heimdall.outcomes import Outcomes
+from heimdall.receivers.listed import receiver
 from heimdall.support.connection_advice import message_and_advice
 from heimdall.wire.control import OVERLOADED
 from heimdall.wire.job import ROUTING_KEY

@@ -5,19 +5,21 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 
 from heimdall.capture import Capture
+from heimdall.client import HeimdallClient
 from heimdall.errors import HeimdallError
 from heimdall.evaluation.labels import Label, Labelled
 from heimdall.evaluation.scenes import Scene, failed, located
 from heimdall.files.load import load
 from heimdall.model.lengths import LENGTH_WARNING_FLAGS
-from heimdall.options import JobOptions, Requester
+from heimdall.options import JobOptions
+from heimdall.steps.locate import Here
 from heimdall.support.message import without_advice
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import BatchResult
 
 
 async def ask_all(  # noqa: PLR0913 - the last three are named at the call
-    client: Requester,
+    client: HeimdallClient | Here,
     labelled: Sequence[Labelled],
     options: JobOptions,
     *,
@@ -28,7 +30,7 @@ async def ask_all(  # noqa: PLR0913 - the last three are named at the call
     """Locate the transmitter in each recording. A recording is in memory only while its job is in progress.
 
     Args:
-        client: a connected client, or another object that locates jobs.
+        client: a connected client, or a model in this process.
         done: called after each recording with the notes from loading it, and the warnings about its length.
         as_beacons: whether each job carries its ground truth, so that the workers score their versions on it.
 
@@ -47,7 +49,7 @@ async def ask_all(  # noqa: PLR0913 - the last three are named at the call
 
 
 async def _ask(
-    client: Requester, recording: Labelled, options: JobOptions, *, as_beacons: bool
+    client: HeimdallClient | Here, recording: Labelled, options: JobOptions, *, as_beacons: bool
 ) -> tuple[list[Scene], Sequence[str]]:
     samples = range(len(recording.labels))
     try:
@@ -79,7 +81,7 @@ def _truth(label: Label) -> str:
 
 
 async def _scenes(
-    client: Requester, capture: Capture, options: JobOptions, recording: Labelled, samples: Sequence[int]
+    client: HeimdallClient | Here, capture: Capture, options: JobOptions, recording: Labelled, samples: Sequence[int]
 ) -> tuple[list[Scene], list[str]]:
     """Send one job, which holds these samples of the recording. Also return its warnings of padding and cropping."""
     try:

@@ -1,6 +1,6 @@
 """Fixes and tracks as GeoJSON: one collection (RFC 7946), or a text sequence (RFC 8142).
 
-Results already contain GeoJSON features. This module adds each fix's warnings to its features, as older workers do not.
+Results already contain GeoJSON features. This module adds each fix's table row to their properties.
 """
 
 from collections.abc import Callable, Sequence

@@ -13,7 +13,7 @@ from heimdall.wire.text import printable
 
 _FORMULA_STARTS: Final = ("=", "+", "-", "@")
 _LAST: Final = ("speed_sigma_m_s", "first_heard", "last_heard", "distance_to_")
-"""Prefixes of the columns added after version 0.4.0. They come last, so that older columns keep their positions."""
+"""Prefixes of the columns that come last, after those of the local coordinates and the track."""
 _MOST_HELD: Final = 1000
 """Maximum number of error rows to buffer while waiting for the first fix, which determines the columns."""
 

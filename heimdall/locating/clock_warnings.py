@@ -23,7 +23,7 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
 CLOCK_WARNING_FLAGS: Final = {"clock_offset": "inconsistent"}
-"""Maps each warning code to the flag that is set with it, for older clients that only read flags."""
+"""Maps each warning code to the flag that is set with it."""
 _PEAK_SHARE: Final = 0.5
 """Largest shift of a correlation peak that noise can cause, as a fraction of the peak's width (1/bandwidth).
 
@@ -46,7 +46,7 @@ def clock_warnings(
     """Yield a (code, message) warning if times of arrival measured from IQ differ by more than is possible.
 
     Args:
-        row: the measurements for this fix. Entries cached by an older release may lack some of them.
+        row: the measurements for this fix.
         used: the receivers used in the fix, keyed by their row in the model's tensors.
         prior: the propagation that the fix assumes.
     """

@@ -29,7 +29,7 @@ PATH_WARNING_FLAGS: Final = {
     "ground_wave_assumed": "unfamiliar",
     "transmitter_ignored": "unfamiliar",
 }
-"""Maps each warning code to the flag that is set with it, for older clients that only read flags.
+"""Maps each warning code to the flag that is set with it.
 
 A warning that correct input can cause sets no flag.
 """

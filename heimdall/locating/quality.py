@@ -62,7 +62,7 @@ WARNING_FLAGS: Final[Mapping[str, str | None]] = {
     **SIGNAL_WARNING_FLAGS,
     **WITHIN_WARNING_FLAGS,
 }
-"""Maps each warning code to the flag that is set with it, if any, for older clients that only read flags."""
+"""Maps each warning code to the flag that is set with it, if any."""
 _UNHEARD: Final = "it does not hear the signal"
 _IMPOSSIBLE: Final = "no position could explain its time stamp"
 _CONTRADICTING: Final = "its time of arrival contradicts the others"

@@ -13,7 +13,7 @@ from heimdall.model.outputs import Estimate
 from heimdall.model.receiver_rows import centre_of
 
 WITHIN_WARNING_FLAGS: Final = {"within_ignored": "unfamiliar", "outside_within": "inconsistent"}
-"""Maps each warning code to the flag that is set with it, for older clients that only read flags."""
+"""Maps each warning code to the flag that is set with it."""
 UNUSED: Final = (
     "the job states a search area (`within`), but this model ignores it; the built-in model of this release uses it"
 )

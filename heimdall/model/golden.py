@@ -24,7 +24,7 @@ from heimdall.model.receiver_rows import Item
 VERSION_KEY: Final = "heimdall:features_version"
 """The SigMF global field that records a golden vector's feature version.
 
-It is not a contract field, because older workers reject contracts with unknown fields.
+It belongs to the vector and not to the contract, because vectors can be added at different times.
 """
 MAX_SHIFT_SIGMAS: Final = 1.0
 """Largest allowed distance between a golden test vector's expected and computed fix, in standard deviations.

@@ -24,7 +24,7 @@ MOST_SOURCES: Final = 50_000
 _REMEMBERED_JOBS: Final = 2_000
 """Number of latest jobs whose retry is recognised by its id. Each takes about ten kilobytes."""
 _MOST_RECEIVERS: Final = 32
-"""Number of receivers that the built-in model takes. Older workers refuse a job with more."""
+"""Number of receivers that the built-in model takes."""
 _FINEST_SIGMA_NS: Final = 1e-3
 """Floor on a timestamp's sigma, which keeps its weight finite."""
 _MOVED: Final = 7.0

@@ -8,9 +8,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from heimdall.capture import receiver
 from heimdall.errors import CaptureError
-from heimdall.receivers.listed import frame_of, names_of
+from heimdall.receivers.listed import frame_of, names_of, receiver
 from heimdall.receivers.names import named_in
 from heimdall.receivers.table import read_receivers, receivers_table
 from heimdall.recorder.protocol import SAMPLE_BYTES, Block

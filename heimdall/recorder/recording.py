@@ -8,10 +8,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from heimdall.capture import receiver
 from heimdall.errors import HeimdallError
 from heimdall.geo.paths import path_length_m
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.receivers.listed import receiver
 from heimdall.recorder.connection import PATIENCE_S, Address, Connection, read_status
 from heimdall.recorder.folder import Folder
 from heimdall.recorder.protocol import Block, Dialogue, ReceiverLost, Status

@@ -6,7 +6,7 @@ call `before_transport` and `after_transport`, so they apply the same steps in t
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.omissions import InputReport
@@ -16,11 +16,6 @@ from heimdall.steps.prepare import Locatable, prepared, transmission_of, within_
 from heimdall.steps.review import Review
 from heimdall.transmission import Transmission
 from heimdall.wire.transmitter import Within
-
-SHARED_JOB_ID: Final = (
-    "several jobs cannot share one job_id: pass Transmission objects that each have their own job_id, or call "
-    "`locate` for each job"
-)
 
 
 class Request(NamedTuple):
@@ -50,7 +45,10 @@ def with_job_id(given: Locatable, job_id: str | None) -> Transmission:
 def refuse_shared_job_id(options: Mapping[str, Any]) -> None:
     """Raise CaptureError if options that will be shared by several jobs contain a `job_id`."""
     if options.get("job_id") is not None:
-        raise CaptureError(SHARED_JOB_ID)
+        raise CaptureError(
+            "several jobs cannot share one job_id: pass Transmission objects that each have their own job_id, or call "
+            "`locate` for each job"
+        )
 
 
 def before_transport(

@@ -40,8 +40,6 @@ def read_bytes(path: Path, where: str) -> bytes:
         raise CaptureError(f"{where}: {error}") from None
 
 
-
-
 def parse_json(data: bytes, where: str) -> Any:
     """Parse JSON; NaN, infinity and numbers out of range become null.
 

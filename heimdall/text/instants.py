@@ -50,7 +50,3 @@ def write_instant(instant_ns: int, where: str) -> str:
             f"{where}: the time is {instant_ns / NANOSECONDS:.4g} s from 1970, which is outside the years 1 to 9999"
         ) from None
     return text
-
-
-
-

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from heimdall.capture import receiver
 from heimdall.errors import CaptureError
 from heimdall.files.sidecars import is_file
+from heimdall.receivers.listed import receiver
 from heimdall.receivers.table import read_receivers
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable

@@ -1,6 +1,6 @@
 """The fields of a batch result that each of its items repeats, whether the item is a fix or a problem.
 
-They are optional, because workers up to 0.6.0 do not send them.
+They are optional, because a problem also stands alone, and because stored outcomes may lack them.
 """
 
 from typing import Annotated, Any

@@ -44,7 +44,7 @@ NO_TRUTH: Final = "null"
 LENIENT_HEADERS: Final = ("frame", "within")
 """Headers whose invalid values cause only a warning.
 
-Earlier releases ignored these names, so existing publishers may use them for something else.
+These names are common words without our prefix, so a publisher or a broker may use them for something else.
 """
 CALLER_HEADER: Final = "heimdall-caller"
 """Tells apart the callers that share one reply address, such as those of a gateway. Under load, they take turns."""
@@ -105,7 +105,6 @@ class JobHeaders(BaseModel):
             "`local_position`."
         ),
     )
-    # These two are headers, because released workers refuse unknown fields of a body.
     within: Json[Within] | None = Field(
         None, description="The search area, a circle that contains the transmitter, as JSON text."
     )

@@ -12,7 +12,7 @@ TRUTH_SIGMA: Final = "heimdall:truth_sigma_m"
 TRUTH_SIGMA_HEADER: Final = "heimdall-truth-sigma-m"
 """Name of the job header that gives the uncertainty of the ground-truth position, in metres.
 
-A separate header is needed because older workers reject extra fields in the `truth` header.
+It is a header of its own, because `truth` is a plain GeoJSON Point.
 """
 MAX_TRUTH_SIGMA_M: Final = 1e7
 """The largest accepted ground-truth uncertainty: a quarter of the Earth's circumference."""

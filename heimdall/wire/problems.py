@@ -20,8 +20,8 @@ _CODE: Final = "[a-z][a-z0-9_]{0,63}"
 class ErrorCode(StrEnum):
     """The code that says why a job failed. Codes are stable across releases.
 
-    Older clients reject unknown codes, so a new kind of error is sent as a `Reason` with the closest existing code.
-    This client accepts an unknown code, and represents it as an `ErrorCode` equal to its text.
+    A code says what a program can do about an error, and a `Reason` names its cause more exactly.
+    The client accepts an unknown code, and represents it as an `ErrorCode` equal to its text.
     """
 
     MALFORMED_ENVELOPE = "malformed_envelope"

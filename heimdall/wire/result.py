@@ -20,7 +20,7 @@ RESULT_KEY_PREFIX: Final = "heimdall:result:"
 Finite = Annotated[float, Field(allow_inf_nan=False)]
 NonNegative = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 Flag = Literal["few_receivers", "outside_area", "clipped", "stale", "inconsistent", "poor_geometry", "unfamiliar"]
-"""The quality flags of a fix. Older clients reject unknown flags, so new conditions use `FixWarning` instead."""
+"""The quality flags of a fix. Each stands for a class of doubts, and a `FixWarning` names the particular one."""
 Covariance = Annotated[
     tuple[tuple[Finite, Finite], tuple[Finite, Finite]],
     Field(description="Covariance of the position, east and north: `[[ee, en], [en, nn]]`, in square metres."),
@@ -48,7 +48,7 @@ class LocalPosition(WireModel):
 
 
 class SigmaUncertainty(WireModel):
-    """East and north standard deviations, kept for older clients. To draw the uncertainty, use `ellipses`."""
+    """East and north standard deviations. To draw the uncertainty, use `ellipses`."""
 
     sigma_x: NonNegative = Field(description="Standard deviation towards the east, in metres.")
     sigma_y: NonNegative = Field(description="Standard deviation towards the north, in metres.")
@@ -202,7 +202,7 @@ class Fix(WireModel):
     position: Coordinates = Field(description="The estimated position of the transmitter.")
     covariance_m2: Covariance
     uncertainty: SigmaUncertainty = Field(
-        description="Standard deviations east and north, for older clients. Draw `ellipses` instead."
+        description="Standard deviations east and north. To draw the uncertainty, use `ellipses`."
     )
     ellipse: Ellipse = Field(description="The first of `ellipses`.")
     ellipses: list[Ellipse] = Field(

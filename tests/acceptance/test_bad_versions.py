@@ -142,9 +142,9 @@ async def test_version_that_fails_validation_is_never_served(own_station: Statio
         for kind, (spoil, changes, phrase) in BAD.items():
             model = write_model(tmp_path / f"{kind}.onnx", **changes)
             spoil(model)
-            own_station.registry.register(model)
+            own_station.registry.register(model, alias="production")
             assert phrase in await refused(own_station, jobs), kind
-        version = own_station.registry.register(write_model(tmp_path / "other.onnx"))
+        version = own_station.registry.register(write_model(tmp_path / "other.onnx"), alias="production")
         own_station.registry._client().set_model_version_tag("heimdall", version, DIGEST_TAG, "sha256:0000")
         assert "the registry records sha256:0000" in await refused(own_station, jobs)
     assert left_behind(downloads, worker.pid) == []
@@ -157,7 +157,7 @@ async def test_version_that_crashes_during_validation_does_not_kill_the_worker(
     """A native crash during model validation kills only the child process, not the worker."""
     own_station.worker(PYTHONPATH=str(DEADLY))
     model = write_model(tmp_path / "deadly.onnx", card={"mark": "deadly"})
-    own_station.registry.register(model)
+    own_station.registry.register(model, alias="production")
     async with publisher(own_station.amqp_url) as jobs:
         assert "crashes the process that runs it (SIGSEGV)" in await refused(own_station, jobs)
 

@@ -53,7 +53,7 @@ async def test_batches_waiting_for_a_slow_model_are_merged_into_one_run(own_stat
     heavy = WORKLOADS["heavy"]
     sigmf, bodies = heavy.sigmf(), heavy.make_bodies(FULL)
     model = build(heavy.plan, tmp_path, RawJob("golden", sigmf, bodies[0]))
-    own_station.registry.register(model)
+    own_station.registry.register(model, alias="production")
     answers = Recipe(model).locate([RawJob("alone", sigmf, body) for body in bodies])
     expected = [json.loads(answer.result)["position"] for answer in answers]
     assert expected[1] != pytest.approx(expected[0], abs=1e-5)

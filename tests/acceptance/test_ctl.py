@@ -80,9 +80,8 @@ def test_invalid_promotion_or_rollback_fails_and_leaves_the_registry_unchanged(
     assert ("golden[0]" in document["workers"][0]["complaint"], document["reverted"]) == (True, [])
     assert own_station.registry.view().aliases["production"] == "1"
 
-    difference = (
-        f"the registry names production {own_station.registry.register(wrong)}, but the worker serves production 1"
-    )
+    version = own_station.registry.register(wrong, alias="production")
+    difference = f"the registry names production {version}, but the worker serves production 1"
     ctl(own_station, "reload", *PATIENT, code=1)
     assert value(worker, "heimdall_registry_differs") == 1
     assert ctl(own_station, "info", code=1)["workers"][0]["complaint"] == difference

@@ -64,7 +64,7 @@ def served(
     model = family(request.param)
     uri = f"sqlite:///{shutil.copy(registry_file, directory)}"
     with fresh_vhost(broker) as amqp, fresh_database(redis_server) as redis, station(amqp, redis, uri) as deployment:
-        deployment.registry.register(model.write(directory / "model.onnx"))
+        deployment.registry.register(model.write(directory / "model.onnx"), alias="production")
         yield Served(model, deployment.worker(**WHOLE_BATCHES), amqp)
 
 

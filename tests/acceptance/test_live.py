@@ -21,7 +21,7 @@ ROUNDS = 2
 def test_each_live_recording_produces_a_fix_in_the_follow_command(own_station, tmp_path, signal):
     """Each recording from simulated KiwiSDRs is published to a worker and gives a fix near DCF77."""
     network = kiwis.network(29) if signal == "generated" else kiwis.replaying(real_data("iq/kiwi-dcf77-2020-wav"))
-    own_station.registry.register(write_solver(tmp_path / "solver.onnx"))
+    own_station.registry.register(write_solver(tmp_path / "solver.onnx"), alias="production")
     own_station.worker()
     url, folder = own_station.amqp_url, tmp_path / "dcf77"
     folder.mkdir()

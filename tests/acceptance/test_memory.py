@@ -63,7 +63,9 @@ async def test_worker_with_a_tiny_model_stays_within_its_memory_limit(own_statio
     """Under the smallest benchmark workload, a worker stays below `SERVING_BYTES` and keeps no child process."""
     tiny = WORKLOADS["tiny"]
     bodies = tiny.make_bodies(BATCH)
-    own_station.registry.register(build(tiny.plan, tmp_path, RawJob("golden", tiny.sigmf(), bodies[0])))
+    own_station.registry.register(
+        build(tiny.plan, tmp_path, RawJob("golden", tiny.sigmf(), bodies[0])), alias="production"
+    )
     process = psutil.Process(own_station.patient_worker(HEIMDALL_REGISTRY_POLL_S="2", **AS_IN_SERVICE).pid)
     sigmf, peak = json.loads(tiny.sigmf()), 0
     async with publisher(own_station.amqp_url) as jobs:
@@ -79,7 +81,7 @@ async def test_worker_with_a_tiny_model_stays_within_its_memory_limit(own_statio
 @pytest.mark.timeout(1200)
 async def test_worker_with_the_built_in_model_stays_within_its_memory_limit(own_station: Station) -> None:
     """Peak memory stays below `BUILTIN_BYTES` at full load with the result cache disabled."""
-    own_station.registry.register(BUILTIN)
+    own_station.registry.register(BUILTIN, alias="production")
     worker = own_station.patient_worker(HEIMDALL_CACHE_ENABLED="false", **AS_IN_SERVICE)
     scene = load(ROOT / "examples/scene.sigmf-meta").capture
     async with HeimdallClient(own_station.amqp_url) as client:

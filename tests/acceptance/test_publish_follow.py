@@ -21,7 +21,7 @@ COMMON_START = "2020-08-13T06:52:20.812462671Z"
 @pytest.fixture
 def any_place_station(own_station: Station, tmp_path: Path) -> Station:
     """Start a worker whose model accepts any receiver position and sample rate."""
-    own_station.registry.register(write_model(tmp_path / "any.onnx", sample_rate=None, area=None))
+    own_station.registry.register(write_model(tmp_path / "any.onnx", sample_rate=None, area=None), alias="production")
     own_station.worker()
     return own_station
 

@@ -32,7 +32,7 @@ EXAMPLES = {
 async def readers_folder(shared_station, jobs, tmp_path, monkeypatch):
     """Change to a folder with the documented programs, and have the shared worker serve the built-in model."""
     if not hasattr(shared_station, "has_builtin"):
-        shared_station.has_builtin = shared_station.registry.register(BUILTIN)
+        shared_station.has_builtin = shared_station.registry.register(BUILTIN, alias="production")
         await command(jobs, command="reload")
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     for name, text in PROGRAMS.items():

@@ -26,7 +26,7 @@ MAX_SAMPLES = 131_072
 def any_rate_station(own_station: Station, tmp_path: Path) -> Station:
     """Start a worker whose model accepts any sample rate and receiver position."""
     model = write_model(tmp_path / "any.onnx", sample_rate=None, area=None)
-    own_station.registry.register(model)
+    own_station.registry.register(model, alias="production")
     own_station.worker()
     return own_station
 

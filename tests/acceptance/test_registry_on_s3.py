@@ -31,7 +31,7 @@ def test_large_model_can_be_registered_and_downloaded_with_slow_s3(store: Object
         network.bytes_per_s = MODEL.stat().st_size / SLOW_S
         with mlflow_server(tmp_path, "s3://models", ObjectStore(slow_url).env) as url:
             registry = Registry(url, "heimdall")
-            version = registry.register(MODEL)
+            version = registry.register(MODEL, alias="production")
             with registry.download(registry.find(version=version)) as files:
                 assert file_digest(files / "model.onnx") == file_digest(MODEL)
     assert "presigned" not in (tmp_path / "mlflow.log").read_text(), "S3 was reached without the server"

@@ -20,7 +20,7 @@ NEW_LATITUDE = LATITUDE + 1.0
 async def test_reload_under_load_answers_every_job_exactly_once(own_station: Station, tmp_path: Path) -> None:
     """Every job sent around a reload gets one reply, which correctly names the version that computed it."""
     worker = own_station.worker(HEIMDALL_CACHE_ENABLED="false", **AS_IN_SERVICE)
-    version = own_station.registry.register(write_model(tmp_path / "2.onnx", latitude=NEW_LATITUDE))
+    version = own_station.registry.register(write_model(tmp_path / "2.onnx", latitude=NEW_LATITUDE), alias="production")
     async with publisher(own_station.amqp_url) as jobs:
         sent = [await jobs.publish(tone(0, n=600))]
         await jobs.reply(sent[0])
@@ -54,7 +54,7 @@ def assert_one_version(jobs: Publisher, correlation_id: str, latitude: dict[str,
 async def test_sighup_reloads_the_model(own_station: Station, tmp_path: Path) -> None:
     """After SIGHUP, the worker serves the registry's current production version."""
     worker = own_station.worker()
-    own_station.registry.register(write_model(tmp_path / "2.onnx", latitude=NEW_LATITUDE))
+    own_station.registry.register(write_model(tmp_path / "2.onnx", latitude=NEW_LATITUDE), alias="production")
     os.kill(worker.pid, signal.SIGHUP)
     await until(lambda: page(worker, "/model/versions")[0]["version"] == "2")
     async with publisher(own_station.amqp_url) as jobs:

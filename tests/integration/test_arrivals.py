@@ -18,7 +18,7 @@ from tests.support.station import command
 @pytest.mark.covered
 async def test_arrival_time_jobs_are_batched_and_cached_like_iq_jobs(shared_station, jobs):
     """A repeated job is served from the cache, unless its transmitter options have changed."""
-    shared_station.registry.register(BUILTIN)
+    shared_station.registry.register(BUILTIN, alias="production")
     await command(jobs, command="reload")
     layout = Layout.random(np.random.default_rng(1), 6, 60e3)
     faulty = layout.arrivals(layout.straight_m(9e3) + np.array([0, 0, 3e3, 0, 0, 0]), transmitter={"height_m": 9e3})

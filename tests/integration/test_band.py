@@ -24,7 +24,7 @@ async def heimdall(*arguments):
 @pytest.mark.slow
 async def test_workers_find_the_same_transmitters_as_a_local_run(shared_station, jobs, tmp_path):
     """`locate --all` through a worker matches the local result, on both the first and second run."""
-    shared_station.registry.register(BUILTIN)
+    shared_station.registry.register(BUILTIN, alias="production")
     await command(jobs, command="reload")
     line = ["locate", "--amqp-url", shared_station.amqp_url, "--timeout=120", write(tmp_path, busy().capture)]
     local = [fix.model_dump(mode="json") for fix in locate_all(busy().capture)]
@@ -42,7 +42,7 @@ async def test_subscriber_receives_each_published_emission_once(shared_station, 
     Repeating the command with the same journal file publishes nothing. Emissions carry no session id, so that they are
     not joined into one track.
     """
-    shared_station.registry.register(BUILTIN)
+    shared_station.registry.register(BUILTIN, alias="production")
     await command(jobs, command="reload")
     line = ["publish", "--amqp-url", shared_station.amqp_url, "--min-snr=12", "--journal", tmp_path / "journal"]
     line.append(write(tmp_path, busy().capture))

@@ -196,7 +196,7 @@ async def test_canary_with_biased_positions_is_rolled_back_within_50_jobs(own_st
 
     The bias is three times the median position error. Two workers pool their accuracy scores to detect it.
     """
-    own_station.registry.register(DEMO_MODEL)
+    own_station.registry.register(DEMO_MODEL, alias="production")
     shifted = Path(shutil.copy(DEMO_MODEL, tmp_path))
     contract = read_contract(shifted)
     origin = contract["position"]["origin"]
@@ -268,7 +268,7 @@ async def test_archived_job_is_evaluated_with_its_search_area(own_station, tmp_p
 
     This matters because the search area determines the fix when the receivers' clocks are inaccurate.
     """
-    own_station.registry.register(BUILTIN)
+    own_station.registry.register(BUILTIN, alias="production")
     capture = heimdall.load(DEMO_MODEL.parents[1] / "scene.sigmf-meta").capture
     capture = replace(
         capture, receivers=[receiver.model_copy(update={"time_sigma_ns": 2e4}) for receiver in capture.receivers]

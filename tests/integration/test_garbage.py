@@ -123,7 +123,7 @@ def test_locate_all_function_leaves_no_reference_cycles_except_in_its_model():
 @pytest.mark.slow
 async def test_locate_all_command_keeps_no_samples_in_reference_cycles(own_station, tmp_path, where):
     """`locate --all` leaves no IQ samples in reference cycles. The cycles that its option parser creates hold none."""
-    own_station.registry.register(BUILTIN)
+    own_station.registry.register(BUILTIN, alias="production")
     way = ["--local"] if where == "local" else ["--amqp-url", own_station.amqp_url, "--timeout=120"]
     line = ["locate", "--all", "--json", *way, str(write(tmp_path, busy().capture))]
     async with running_service(own_station):
@@ -137,7 +137,7 @@ async def test_locate_all_command_keeps_no_samples_in_reference_cycles(own_stati
 @pytest.mark.slow
 async def test_worker_with_builtin_model_leaves_no_reference_cycles(own_station, cache_enabled):
     """Neither worker nor client creates cycles for single, batched or duplicate jobs."""
-    own_station.registry.register(BUILTIN)
+    own_station.registry.register(BUILTIN, alias="production")
 
     async def ask(kind, job_id):
         (job, code), found = kinds()[kind], None

@@ -500,7 +500,7 @@ async def test_arrival_times_are_located_at_the_requested_height(own_station: St
 
     IQ samples from a single receiver are rejected with an error that describes a valid request body.
     """
-    own_station.registry.register(BUILTIN)
+    own_station.registry.register(BUILTIN, alias="production")
     own_station.worker()
     network = (*EUROPE, (48.0, 2.0))
     receivers = [

@@ -63,7 +63,7 @@ async def test_local_and_queued_jobs_give_identical_results_and_errors(shared_st
 
     The worker dead-letters every failed job unless its error is `no_common_signal`.
     """
-    shared_station.registry.register(model)
+    shared_station.registry.register(model, alias="production")
     await command(jobs, command="reload")
     locator, ended = Locator(model), []
     async with HeimdallClient(shared_station.amqp_url) as client:

@@ -657,7 +657,7 @@ def test_list_command_shows_registered_versions_without_a_broker(run, model, tra
     """
     assert run("list").exit_code == 2
     registry = Registry(tracking_uri, name)
-    registry.register(model, tags={"heimdall.training_run": "run-1"})
+    registry.register(model, alias="production", tags={"heimdall.training_run": "run-1"})
     registry.mark_failed(registry.register(model, alias="canary"), "[red]drifts\x1b[2J")
     listing = json.loads(run("list", "--json").stdout)
     rows = [[row[key] for key in ("version", "role", "training_run_id", "verdict")] for row in listing["versions"]]

@@ -137,7 +137,7 @@ def url(broker, redis_server, registry_file, model):
         fresh_database(redis_server) as redis_url,
         station(amqp_url, redis_url, copied_registry(registry_file, model.parent)) as servers,
     ):
-        servers.registry.register(model)
+        servers.registry.register(model, alias="production")
         servers.worker()
         yield amqp_url
 

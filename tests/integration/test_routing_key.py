@@ -25,7 +25,9 @@ CAPTURE = heimdall.Capture(
 @pytest.fixture(scope="module")
 def station(shared_station, tmp_path_factory):
     """Workers of the models `heimdall` and `vhf`, which share RabbitMQ and Redis."""
-    Registry(shared_station.tracking_uri, "vhf").register(write_model(tmp_path_factory.mktemp("vhf") / "model.onnx"))
+    Registry(shared_station.tracking_uri, "vhf").register(
+        write_model(tmp_path_factory.mktemp("vhf") / "model.onnx"), alias="production"
+    )
     shared_station.worker(HEIMDALL_MODEL_NAME="vhf", HEIMDALL_ROUTING_KEY=KEY, HEIMDALL_QUEUE="heimdall.inference.vhf")
     return shared_station
 

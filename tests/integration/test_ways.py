@@ -87,7 +87,7 @@ async def run(scene, shared_station, jobs, monkeypatch):
     A worker serves the built-in model, and `--watch` stops after one scan.
     """
     if not hasattr(shared_station, "has_builtin"):
-        shared_station.has_builtin = shared_station.registry.register(BUILTIN)
+        shared_station.has_builtin = shared_station.registry.register(BUILTIN, alias="production")
         await command(jobs, command="reload")
     monkeypatch.chdir(scene.folder)
     monkeypatch.setattr(read, "SceneWatcher", partial(read.SceneWatcher, settled_s=0))

@@ -34,7 +34,7 @@ def registry_file(tmp_path_factory: pytest.TempPathFactory, worker_id: str) -> P
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (directory / STATE).exists():
             uri = f"sqlite:///{directory}/mlflow.db"
-            Registry(uri, "heimdall").register(write_model(directory / "model.onnx"))
+            Registry(uri, "heimdall").register(write_model(directory / "model.onnx"), alias="production")
             _keep_state(uri, Path(tempfile.mkdtemp(dir=directory))).rename(directory / STATE)
     return directory / "mlflow.db"
 

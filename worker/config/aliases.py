@@ -55,8 +55,8 @@ def specified(environment: Mapping[str, str]) -> dict[str, str]:
 def overriding(environment: Mapping[str, str]) -> dict[str, bool]:
     """Return the settings that an alternative variable implies, even against the `HEIMDALL_*` variables.
 
-    Releases up to 0.6.0 ignored `ONNXRUNTIME_PROVIDERS` and ran on the CPU. A deployment that lists a missing provider
-    there must still start.
+    `ONNXRUNTIME_PROVIDERS` lists providers in order of preference, and is often shared by machines with and without a
+    GPU. So a missing one does not stop the start.
     """
     is_used = not any(name.upper() == "HEIMDALL_PROVIDERS" for name in environment)
     may_be_missing = environment.get(PROVIDERS, "").strip() not in {"", "CPUExecutionProvider"}

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated
 from heimdall.commands.common.parameters import DEFAULT_URL, RoutingKey, Url, option
 from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
 from heimdall.local import load_here
-from heimdall.options import Requester
 from heimdall.steps.locate import Backend, Here, Workers
 from heimdall.wire.job import ROUTING_KEY
 
@@ -45,7 +44,7 @@ class BackendOptions:
         with nullcontext(self._here()) if self.is_local else Workers.connected(self._client(timeout)) as backend:
             yield backend
 
-    def open(self, timeout: float | None) -> AbstractAsyncContextManager[Requester]:
+    def open(self, timeout: float | None) -> AbstractAsyncContextManager["HeimdallClient | Here"]:
         """Load the local model or connect to the broker, for a command that runs its own event loop."""
         return nullcontext(self._here()) if self.is_local else self._client(timeout)
 

@@ -9,6 +9,7 @@ import orjson
 from pydantic import Field, ValidationInfo, field_validator, model_validator
 
 from heimdall.dsp.signal_statistics import SEGMENT
+from heimdall.errors import CaptureError
 from heimdall.model.contract.checks import Check
 from heimdall.model.contract.inputs import (
     ARRIVAL_COLUMNS,
@@ -27,7 +28,6 @@ from heimdall.model.contract.inputs import (
 )
 from heimdall.model.contract.receivers import ReceiverSet, Slots
 from heimdall.model.contract.timing import Timing
-from heimdall.errors import CaptureError
 from heimdall.text.decoding import decode_text
 from heimdall.wire.geo import Latitude, Longitude
 from heimdall.wire.transmitter import Transmitter

@@ -1,6 +1,7 @@
 """Tests for the testing features of `LocalClient`: the list of jobs and injected failures."""
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from unittest.mock import create_autospec
 
@@ -102,26 +103,21 @@ async def test_time_limit_that_is_no_number_is_named():
 
 
 def test_users_own_test_doubles_need_no_connection():
-    """A mock, or a subclass that skips the constructor, can be wrapped in a `BlockingClient` and printed."""
+    """A mock can be wrapped in a `BlockingClient`."""
     mock = create_autospec(heimdall.HeimdallClient, instance=True)
-    with heimdall.BlockingClient(mock, connect_timeout=3) as client:
+    with heimdall.BlockingClient(mock) as client:
         assert client.locate(CAPTURE) is mock.locate.return_value
 
-    class Fake(heimdall.HeimdallClient):
-        def __init__(self):
-            pass
-
-    assert "Fake" in repr(heimdall.BlockingClient(Fake(), connect_timeout=3))
 
 
-async def test_publish_many_passes_a_capture_to_a_subclass_unchanged():
-    """An override of `prepared` gets the object that the caller gave."""
-    seen = []
 
-    class Recording(LocalClient):
-        async def prepared(self, capture, job_id, options):
-            seen.append(capture)
-            return await super().prepared(capture, job_id, options)
-
-    await Recording().publish_many([CAPTURE])
-    assert [capture is CAPTURE for capture in seen] == [True]
+async def test_locate_many_refuses_one_job_id_in_every_class():
+    """All jobs would get the first one's result."""
+    refusal = partial(pytest.raises, heimdall.CaptureError, match="cannot share one job_id")
+    for client in (heimdall.HeimdallClient("amqp://localhost/"), LocalClient()):
+        with refusal():
+            await client.locate_many([CAPTURE, CAPTURE], job_id="one")
+    with refusal(), heimdall.BlockingClient(LocalClient()) as blocking:
+        blocking.locate_many([CAPTURE, CAPTURE], job_id="one")
+    with refusal():
+        list(heimdall.Locator().locate_many([CAPTURE, CAPTURE], job_id="one"))

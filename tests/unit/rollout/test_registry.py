@@ -71,7 +71,7 @@ def without_alias(registry, model, **options):
 
 def test_production_alias_selects_the_served_version(registry, model):
     """The newest version is not in production unless the alias names it."""
-    first = registry.register(model, metrics={"accuracy": 120.5})
+    first = registry.register(model, alias="production", metrics={"accuracy": 120.5})
     without_alias(registry, model)
     record = production(registry)
     assert (record.version, record.alias, record.name) == (first, "production", registry._name)
@@ -81,23 +81,19 @@ def test_production_alias_selects_the_served_version(registry, model):
     assert record.created_ms > 1_600_000_000_000
 
 
-@pytest.mark.parametrize(
-    ("options", "aliases", "warns"),
-    [
-        ({}, {"production": "1"}, True),
-        ({"alias": "production"}, {"production": "1"}, False),
-        ({"alias": None}, {}, False),
-    ],
-)
-def test_registering_without_an_alias_promotes_with_a_warning(registry, model, caplog, options, aliases, warns):
-    """Released programs rely on the promotion. Naming the alias, or None, gives no warning."""
-    registry.register(model, **options)
-    assert (registry.view().aliases, "puts it into production" in caplog.text) == (aliases, warns)
+
+
+def test_registering_promotes_only_on_request(registry, model):
+    """A forgotten alias must not put a version into production."""
+    with pytest.raises(TypeError, match="alias"):
+        registry.register(model)
+    registry.register(model, alias=None)
+    assert registry.view().aliases == {}
 
 
 def test_moving_the_alias_changes_the_production_version(registry, model):
     """Promotion and rollback both move the alias."""
-    first, second = registry.register(model), registry.register(model)
+    first, second = registry.register(model, alias="production"), registry.register(model, alias="production")
     assert production(registry).version == second
     registry._client().set_registered_model_alias(registry._name, "production", first)
     assert production(registry).version == first
@@ -105,7 +101,7 @@ def test_moving_the_alias_changes_the_production_version(registry, model):
 
 def test_download_contains_only_the_model_and_its_contract(registry, model):
     """The files are downloaded to a private directory, which is deleted afterwards."""
-    registry.register(model, contract=model.parent / "contract.json")
+    registry.register(model, alias="production", contract=model.parent / "contract.json")
     with registry.download(production(registry)) as directory:
         assert sorted(path.name for path in directory.iterdir()) == ["contract.json", "model.onnx"]
         assert file_digest(directory / "model.onnx") == file_digest(model)
@@ -115,14 +111,14 @@ def test_download_contains_only_the_model_and_its_contract(registry, model):
 
 def test_version_without_a_contract_file_can_be_downloaded(registry, model):
     """A version without contract.json is downloaded without one."""
-    registry.register(model)
+    registry.register(model, alias="production")
     with registry.download(production(registry)) as directory:
         assert [path.name for path in directory.iterdir()] == ["model.onnx"]
 
 
 def test_the_directory_is_removed_when_loading_fails(registry, model):
     """A rejected version leaves no files."""
-    registry.register(model)
+    registry.register(model, alias="production")
     kept = []
 
     def reject():
@@ -156,7 +152,7 @@ def test_model_without_a_production_version_is_rejected(registry, model):
 
 def test_an_unknown_version_points_to_the_list(registry, model):
     """The error says how to find the versions that exist."""
-    registry.register(model)
+    registry.register(model, alias="production")
     with pytest.raises(ModelRejected, match=r"version=7.* `heimdall model list` shows the versions"):
         registry.find(version="7")
 
@@ -176,14 +172,14 @@ def test_advice_on_a_server_shows_no_part_of_a_password_that_is_not_encoded():
 
 def test_an_unknown_model_is_rejected(registry, uri, model):
     """A model name that does not exist in a reachable registry is rejected."""
-    registry.register(model)
+    registry.register(model, alias="production")
     with pytest.raises(ModelRejected, match="the registry refuses"):
         production(Registry(uri, "nobody"))
 
 
 def test_a_deleted_version_is_rejected(registry, model):
     """Deleting the production version leaves nothing to serve."""
-    version = registry.register(model)
+    version = registry.register(model, alias="production")
     registry._client().delete_model_version(registry._name, version)
     with pytest.raises(ModelRejected):
         production(registry)
@@ -192,7 +188,7 @@ def test_a_deleted_version_is_rejected(registry, model):
 @pytest.mark.parametrize("extra", ["second.onnx", None])
 def test_version_must_contain_exactly_one_onnx_file(registry, model, extra):
     """A model version is rejected if it contains several ONNX files or none."""
-    registry.register(model)
+    registry.register(model, alias="production")
     record = production(registry)
     artifacts = Path(record.source.removeprefix("file://"))
     if extra is None:
@@ -206,7 +202,7 @@ def test_version_must_contain_exactly_one_onnx_file(registry, model, extra):
 
 def test_version_source_may_point_directly_to_the_onnx_file(registry, model):
     """A version created from a single logged artifact has the file itself as its source."""
-    registry.register(model)
+    registry.register(model, alias="production")
     record = production(registry)
     with registry.download(replace(record, source=f"{record.source}/model.onnx")) as directory:
         assert file_digest(directory / "model.onnx") == record.digest
@@ -214,7 +210,7 @@ def test_version_source_may_point_directly_to_the_onnx_file(registry, model):
 
 def test_download_fails_cleanly_if_the_artifacts_were_deleted(registry, model):
     """Missing files raise `ModelRejected` or `Unavailable` instead of an MLflow exception."""
-    registry.register(model)
+    registry.register(model, alias="production")
     record = production(registry)
     artifacts = Path(record.source.removeprefix("file://"))
     for path in artifacts.iterdir():
@@ -226,7 +222,7 @@ def test_download_fails_cleanly_if_the_artifacts_were_deleted(registry, model):
 
 def test_local_write_error_is_reported_as_such(registry, model):
     """If the local disk is full, the error does not blame the registry."""
-    registry.register(model)
+    registry.register(model, alias="production")
     record = production(registry)
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (10, before[1]))
@@ -239,7 +235,7 @@ def test_local_write_error_is_reported_as_such(registry, model):
 
 def test_version_registered_directly_with_mlflow_has_no_digest(registry, model):
     """A version registered with MLflow's own tools has no digest tag, so it is rejected when it is loaded."""
-    version = registry.register(model)
+    version = registry.register(model, alias="production")
     registry._client().delete_model_version_tag(registry._name, version, "heimdall.digest")
     assert production(registry).digest is None
 
@@ -249,14 +245,14 @@ def test_nan_metric_is_dropped_from_the_version_record(registry, model):
 
     JSON has no NaN, so it could be neither shown nor kept in the state directory.
     """
-    registry.register(model, metrics={"accuracy": 120.5, "loss": math.nan})
+    registry.register(model, alias="production", metrics={"accuracy": 120.5, "loss": math.nan})
     record = production(registry)
     assert record.metrics == {"accuracy": 120.5}
 
 
 def test_version_without_a_training_run_has_no_metrics(registry, model):
     """Files can be registered without a training run."""
-    registry.register(model)
+    registry.register(model, alias="production")
     source = production(registry).source
     made = registry._client().create_model_version(registry._name, source)
     registry._client().set_registered_model_alias(registry._name, "production", made.version)
@@ -266,7 +262,7 @@ def test_version_without_a_training_run_has_no_metrics(registry, model):
 
 def test_version_whose_training_run_was_deleted_loses_only_its_metrics(registry, model):
     """A version remains usable after `mlflow gc` has deleted its run."""
-    registry.register(model)
+    registry.register(model, alias="production")
     client = registry._client()
     run_id = client.get_model_version(registry._name, registry.register(model, alias="shadow")).run_id
     client.delete_run(run_id)
@@ -281,7 +277,7 @@ def test_version_has_no_metrics_if_access_to_its_training_run_is_denied(registry
 
     Other errors cost only the metrics too, but give a warning.
     """
-    registry.register(model, metrics={"accuracy": 120.5})
+    registry.register(model, alias="production", metrics={"accuracy": 120.5})
     error = MlflowException("Permission denied", PERMISSION_DENIED)
 
     def refuse(_):
@@ -357,7 +353,7 @@ def test_version_with_production_and_canary_aliases_is_production(registry, mode
 
     The canary's alias may still exist after its promotion.
     """
-    version = registry.register(model)
+    version = registry.register(model, alias="production")
     registry._client().set_registered_model_alias(registry._name, "canary", version)
     record = registry.view().records[version]
     assert record.alias == "production"
@@ -366,7 +362,7 @@ def test_version_with_production_and_canary_aliases_is_production(registry, mode
 
 def test_marking_a_version_as_failed_is_idempotent(registry, model):
     """Marking a version again changes nothing, and a long reason is cut."""
-    version = registry.register(model)
+    version = registry.register(model, alias="production")
     registry.mark_failed(version, "r" * 1000)
     marked = registry.view()
     assert marked.records[version].tags["heimdall.failed"] == "r" * 300
@@ -376,7 +372,7 @@ def test_marking_a_version_as_failed_is_idempotent(registry, model):
 
 def test_marking_a_missing_version_as_failed_is_rejected(registry, model):
     """A missing version cannot be marked."""
-    registry.register(model)
+    registry.register(model, alias="production")
     with pytest.raises(ModelRejected, match="the registry refuses"):
         registry.mark_failed("99", "no")
 
@@ -386,7 +382,7 @@ def test_previous_version_replaces_a_failed_production_version(registry, model):
 
     A worker may detect that the production version has failed before the registry marks it as failed.
     """
-    first, second = registry.register(model), registry.register(model)
+    first, second = registry.register(model, alias="production"), registry.register(model, alias="production")
     registry._client().set_model_version_tag(registry._name, second, "heimdall.previous", first)
     assert set(registry.view().records) == {first, second}
     assert production(registry).version == second
@@ -397,7 +393,7 @@ def test_previous_version_replaces_a_failed_production_version(registry, model):
 
 def test_failed_production_version_cannot_be_replaced_by_a_deleted_predecessor(registry, model):
     """If `heimdall.previous` names a missing version, nothing can replace a failed production version."""
-    version = registry.register(model)
+    version = registry.register(model, alias="production")
     registry._client().set_model_version_tag(registry._name, version, "heimdall.previous", "99")
     assert production(registry).version == version
     registry.mark_failed(version, "NaN")
@@ -407,7 +403,7 @@ def test_failed_production_version_cannot_be_replaced_by_a_deleted_predecessor(r
 
 def test_fleet_pause_is_read_from_a_model_tag(registry, model):
     """The `heimdall.paused` tag holds the user and reason, and removing it ends the pause."""
-    registry.register(model)
+    registry.register(model, alias="production")
     registry._client().set_registered_model_tag(registry._name, "heimdall.paused", "alice: storm")
     assert registry.view().paused == "alice: storm"
     registry._client().delete_registered_model_tag(registry._name, "heimdall.paused")
@@ -422,7 +418,7 @@ def serve_from(registry, source):
 @pytest.mark.parametrize("kind", ["run", "file of a run", "logged model", "logged model of a run", "version"])
 def test_model_can_be_downloaded_from_mlflow_run_and_model_uris(registry, model, tmp_path, monkeypatch, kind):
     """Sources written by `mlflow.register_model` are resolved without creating a local `mlflow.db`."""
-    registry.register(model)
+    registry.register(model, alias="production")
     client, first = registry._client(), production(registry)
     client.log_artifact(first.run_id, str(model), "model")
     experiment = client.get_run(first.run_id).info.experiment_id
@@ -463,7 +459,7 @@ def web_server():
 def test_registry_token_is_not_sent_to_another_server(registry, model, monkeypatch):
     """MLflow would send the token to any host in an `mlflow-artifacts://` source, so other hosts are rejected."""
     monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", "secret")
-    registry.register(model)
+    registry.register(model, alias="production")
     with web_server() as (ours, _), web_server() as (other, asked):
         record = replace(production(registry), source=f"mlflow-artifacts://{other}/1/model")
         with pytest.raises(ModelRejected) as refused, Registry(f"http://{ours}", "m").download(record):
@@ -479,7 +475,7 @@ def test_artifacts_on_a_foreign_host_are_neither_written_nor_read(registry, mode
     with web_server() as (other, asked):
         experiment = registry._client().create_experiment(registry._name, artifact_location=f"http://{other}/files")
         with pytest.raises(ModelRejected, match="only the registry itself"):
-            registry.register(model)
+            registry.register(model, alias="production")
         record = serve_from(registry, f"runs:/{registry._client().create_run(experiment).info.run_id}/model")
         with pytest.raises(ModelRejected, match="only the registry itself"), registry.download(record):
             pass
@@ -502,7 +498,7 @@ def test_file_store_registry_is_created_by_registering_a_model(model, tmp_path):
     with pytest.raises(Unavailable, match="there is no registry"):
         registry.view()
     assert not (tmp_path / "mlruns").exists()
-    registry.register(model)
+    registry.register(model, alias="production")
     with registry.download(production(registry)) as directory:
         assert file_digest(directory / "model.onnx") == file_digest(model)
 
@@ -514,7 +510,7 @@ def test_failed_artifact_upload_registers_no_version(registry, model):
     """
     experiment = registry._client().create_experiment(registry._name, artifact_location=model.as_uri())
     with pytest.raises(Unavailable, match="the model's files cannot be stored"):
-        registry.register(model)
+        registry.register(model, alias="production")
     assert [run.info.status for run in registry._client().search_runs([experiment])] == ["FAILED"]
     assert registry._versions() == []
 

@@ -66,15 +66,6 @@ _NOT_READABLE: Final = NOT_THERE | {"PERMISSION_DENIED"}
 ResultT = TypeVar("ResultT")
 
 
-class _DefaultAlias(str):
-    """An alias that the caller did not give. It equals the same text, but `register` can tell them apart."""
-
-    __slots__ = ()
-
-
-_IMPLIED_PRODUCTION: Final = _DefaultAlias(PRODUCTION)
-
-
 class Registry:
     """Client for one registered model in MLflow.
 
@@ -224,8 +215,8 @@ class Registry:
         self,
         model: Path,
         *,
+        alias: str | None,
         contract: Path | None = None,
-        alias: str | None = _IMPLIED_PRODUCTION,
         metrics: dict[str, float] | None = None,
         tags: dict[str, str] | None = None,
     ) -> str:
@@ -234,8 +225,7 @@ class Registry:
         Creates the registry if it is an SQLite file that does not exist.
 
         Args:
-            alias: the alias to assign, or None for none. If it is omitted, the version goes into production with a
-                warning, whereas `heimdall model register` assigns no alias.
+            alias: the alias to assign, such as `production`, or None to only register the version.
 
         Returns:
             The new version.
@@ -243,13 +233,6 @@ class Registry:
         Raises:
             Unavailable: the registry does not answer.
         """
-        if alias is _IMPLIED_PRODUCTION:
-            logger.warning(
-                "registering %s without an alias puts it into production: pass alias='production' to confirm this, "
-                "or alias=None to register it only",
-                model,
-            )
-            alias = PRODUCTION
         return self._ask(lambda: self._register(model, contract, alias, metrics or {}, tags or {}), creates=True)
 
     def migrate(self) -> tuple[bool, Path | None]:

@@ -206,7 +206,7 @@ class LastView:
         view = asdict(self._view)
         document = {
             "stamp": self._fingerprint,
-            "passed_over": view.pop("passed_over"),  # Up to 0.9.0, workers ignore a view with a field they lack.
+            "passed_over": view.pop("passed_over"),
             "view": view,
             "lacks_metrics": self._lacks_metrics,
         }
@@ -223,7 +223,7 @@ class LastView:
             view = parse_view(fields)
             if asdict(view) == fields:  # Another release may not have read all fields.
                 self._fingerprint, self._view = document["stamp"], view
-                self._lacks_metrics = bool(document.get("lacks_metrics"))  # Up to 0.6.0, a snapshot always had them.
+                self._lacks_metrics = bool(document.get("lacks_metrics"))
 
 
 def parse_view(document: Mapping[str, Any]) -> RegistryView:

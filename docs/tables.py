@@ -225,8 +225,7 @@ def _metrics() -> str:
             "## Worker metrics\n",
             _table(head, own),
             "\n## Metrics for existing Heimdall dashboards\n",
-            "These repeat some of the metrics above under the names that dashboards of the upstream Heimdall "
-            "project use. Latencies are in milliseconds.\n",
+            "These repeat some of the metrics above under the upstream project's names. Latencies are in ms.\n",
             _table(head, others),
             "\n## Labels\n",
             _table(("label", "values"), ((f"`{label}`", LABELS[label]) for label in used)),

@@ -1,7 +1,6 @@
 """Run typical inputs for the backward compatibility tests, and summarise the output that clients rely on.
 
-This module uses only interfaces that every recorded release has, so it can both record an old release and check the
-current code.
+This module both records a release, and checks the current code.
 """
 
 import asyncio

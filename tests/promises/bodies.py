@@ -3,7 +3,7 @@
 Workers answer a repeated job id with `job_id_conflict` if the job differs by one byte. So a retry across an upgrade of
 the client works only if the new release sends what the old one sent.
 
-This module uses only interfaces of 0.6.0, so it can both record a release and check the current code.
+This module both records a release, and checks the current code.
 """
 
 import json

@@ -1,10 +1,11 @@
 """Run every command that prints JSON against a real worker, and collect the exit codes and JSON keys.
 
-The JSON keys of the worker's HTTP endpoints are collected too. This module uses only interfaces that every release has,
-so it can both record an old release and check the current code.
+The JSON keys of the worker's HTTP endpoints are collected too. This module both records a release, and checks the
+current code.
 """
 
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -15,6 +16,8 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from typer.testing import CliRunner
+
+from worker.stack import ServiceProcess
 
 MODEL = "examples/models/torino.onnx"
 SCENE = "examples/scene.sigmf-meta"
@@ -75,16 +78,21 @@ def keys(value, path="") -> Iterator[str]:
             yield from keys(item, f"{path}[]")
 
 
-def facts(env, service) -> set[str]:
+def facts(env) -> set[str]:
     """Run all commands and return one line for each exit code and JSON key observed.
 
-    The working directory must be the repository root. `service` is the class that runs the worker process.
+    The working directory must be the repository root.
     """
-    env = env | {"HEIMDALL_INSTANCE": "one", "HEIMDALL_CONTROL_USERS": urlsplit(env["HEIMDALL_AMQP_URL"]).username}
+    env = env | {
+        "HEIMDALL_INSTANCE": "one",
+        "HEIMDALL_CONTROL_USERS": urlsplit(env["HEIMDALL_AMQP_URL"]).username,
+        "HEIMDALL_REGISTRY_TIMEOUT_S": "120",
+        "HEIMDALL_RELOAD_JITTER_S": "0",
+    }
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         observed = _run(BEFORE_THE_WORKER, env, nowhere=f"amqp://127.0.0.1:{closed.getsockname()[1]}/")
-    with service([sys.executable, "-m", "worker"], env) as worker:
+    with ServiceProcess([sys.executable, "-m", "worker"], env) as worker:
         observed |= _follow(env)
         for page in PAGES:
             with urllib.request.urlopen(worker.http_url + page, timeout=60) as response:
@@ -102,7 +110,7 @@ def _run(lines, env, **urls) -> set[str]:
 
 
 def _follow(env) -> set[str]:
-    command = [sys.executable, "-m", "client.cli", "follow", "--json", "--count", "1", "--timeout", "120"]
+    command = [sys.executable, "-m", "heimdall.cli", "follow", "--json", "--count", "1", "--timeout", "120"]
     with subprocess.Popen([*command, "--amqp-url", env["HEIMDALL_AMQP_URL"]], stdout=subprocess.PIPE) as follower:
         while follower.poll() is None:  # Until it has subscribed.
             _run({"": f"locate {SCENE}"}, env)
@@ -116,3 +124,8 @@ def _follow(env) -> set[str]:
 def _facts(name, exit_code, output) -> set[str]:
     printed = {f"{name}: key {key}" for line in output.splitlines() for key in keys(json.loads(line))}
     return {f"{name}: exit code {exit_code}", *printed}
+
+
+if __name__ == "__main__":
+    servers = {name: value for name, value in os.environ.items() if name.startswith(("HEIMDALL_", "PYTHONPATH"))}
+    sys.stdout.writelines(f"{fact}\n" for fact in sorted(facts(servers)))

@@ -1,9 +1,7 @@
-"""Tests that the current code gives the same exit codes, counts, JSON keys and positions as past releases."""
+"""Tests that the current code gives the same exit codes, counts, JSON keys and positions as the last release."""
 
 import json
 import shutil
-import tomllib
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -11,33 +9,26 @@ import redis
 
 from heimdall.geo.wgs84 import wgs84_to_enu
 from tests.promises.answers import CASES, RESULT_KEY, local_answers, queue_answers
-from tests.promises.record import RELEASED, lay_out_corpus
+from tests.promises.breaks import accepted_aspects
+from tests.promises.record import LAST_RELEASE, lay_out_corpus
 from tests.support.children import children_in_process  # noqa: F401
 
-CORRECTIONS = tomllib.loads(Path(__file__).with_name("corrections.toml").read_text("utf-8"))["correction"]
-REFUSED = 2
-"""The exit code for invalid input. Input that an old release rejected may be accepted now."""
 MAX_SHIFT_SIGMAS = 0.5
-"""How far a fix may move from its released position, in sigmas, without an entry in corrections.toml."""
-RELEASES = sorted(folder.parent.name for folder in RELEASED.glob("*/corpus"))
-QUICK_RELEASE = "94cac1a"
-"""The one release that the quick tests replay. Each replay takes seconds, so the others are slow tests."""
+"""How far a fix may move from its released position, in sigmas, without an entry in breaks.toml."""
 
 
-@pytest.fixture(params=RELEASES)
-def release(request, tmp_path, monkeypatch):
-    """Change to a folder with the test corpus and one release's stored files, and return the release's name."""
-    folder = RELEASED / request.param
-    lay_out_corpus(folder, tmp_path)
-    shutil.copy(folder / "corpus/contract.json", tmp_path / "model")
-    shutil.copy(folder / "corpus/clocks.csv", tmp_path)
+@pytest.fixture
+def corpus(tmp_path, monkeypatch):
+    """Change to a folder with the test corpus and the last release's stored files."""
+    lay_out_corpus(LAST_RELEASE, tmp_path)
+    shutil.copy(LAST_RELEASE / "corpus/contract.json", tmp_path / "model")
+    shutil.copy(LAST_RELEASE / "corpus/clocks.csv", tmp_path)
     monkeypatch.chdir(tmp_path)
-    return request.param
 
 
-def recorded(release, name):
-    """Load one of the JSON files recorded for a release."""
-    return json.loads((RELEASED / release / "corpus" / name).read_bytes())
+def recorded(name):
+    """Load one of the JSON files recorded for the last release."""
+    return json.loads((LAST_RELEASE / "corpus" / name).read_bytes())
 
 
 def shift_sigmas(old, new):
@@ -58,48 +49,33 @@ def differences(old, new):
     return changes
 
 
-def assert_as_released(release, answers):
-    """Check that the current answers match a past release's, except for the differences in corrections.toml.
+def assert_as_released(answers):
+    """Check that the current answers match the last release's, except for the differences in breaks.toml.
 
     Also check that every difference listed there still occurs.
     """
-    released = recorded(release, "answers.json")
+    released = recorded("answers.json")
     changes = {
         (case, aspect): difference
         for case, answer in answers.items()
-        if released[case]["exit_code"] != REFUSED
         for aspect, difference in differences(released[case], answer).items()
     }
-    accepted = {
-        (case, aspect)
-        for correction in CORRECTIONS
-        if release in correction["releases"] and correction["reason"]
-        for case in answers.keys() & correction["cases"]
-        for aspect in correction["aspects"]
-    }
+    accepted = {(case, aspect) for case, aspect in accepted_aspects("answer") if case in answers}
     faults = [f"{case}: {aspect}: {changes[case, aspect]}" for case, aspect in changes.keys() - accepted]
-    faults += [f"{case}: {aspect}: the correction no longer applies" for case, aspect in accepted - changes.keys()]
+    faults += [f"{case}: {aspect}: the break no longer applies" for case, aspect in accepted - changes.keys()]
     assert not faults, "\n".join(sorted(faults))
 
 
-@pytest.mark.parametrize(
-    "release",
-    [
-        name if name == QUICK_RELEASE else pytest.param(name, marks=[pytest.mark.slow, pytest.mark.covered])
-        for name in RELEASES
-    ],
-    indirect=True,
-)
-def test_local_commands_give_the_same_answers_as_past_releases(release):
+def test_local_commands_give_the_answers_of_the_last_release(corpus):
     """Local commands reproduce a release's answers, including with its stored model and clock calibration."""
-    assert_as_released(release, local_answers())
+    assert_as_released(local_answers())
 
 
 @pytest.mark.slow
-def test_worker_gives_the_same_answers_as_past_releases(release, amqp_url, redis_url, registry_file, tmp_path):
+def test_worker_gives_the_answers_of_the_last_release(corpus, amqp_url, redis_url, registry_file, tmp_path):
     """A current worker can serve an old release's model, and can return outcomes stored by that release."""
     with redis.Redis.from_url(redis_url) as store:
-        for job_id, outcome in recorded(release, "outcomes.json").items():
+        for job_id, outcome in recorded("outcomes.json").items():
             store.set(RESULT_KEY.format(job_id), json.dumps(outcome))
     env = {
         "HEIMDALL_AMQP_URL": amqp_url,
@@ -107,14 +83,11 @@ def test_worker_gives_the_same_answers_as_past_releases(release, amqp_url, redis
         "HEIMDALL_MLFLOW_TRACKING_URI": f"sqlite:///{shutil.copy(registry_file, tmp_path)}",
         "HEIMDALL_MODEL_NAME": "released",
     }
-    assert_as_released(release, queue_answers(env))
+    assert_as_released(queue_answers(env))
 
 
-def test_every_corpus_case_was_accepted_by_at_least_one_release():
-    """Every test case was accepted by at least one release.
-
-    A case with a typo would be rejected by every release, so its answers would never be compared.
-    """
-    records = [json.loads(file.read_bytes()) for file in RELEASED.glob("*/corpus/answers.json")]
-    accepted = {case for answers in records for case, answer in answers.items() if answer["exit_code"] != REFUSED}
+def test_every_case_was_accepted_by_the_last_release():
+    """A case with a typo would be refused with exit code 2, so no answers would be compared."""
+    accepted = {case for case, answer in recorded("answers.json").items() if answer["exit_code"] != 2}
     assert accepted == {f"{group}: {name}" for group, cases in CASES.items() if group != "bodies" for name in cases}
+    assert {case for case, _ in accepted_aspects("answer")} <= accepted

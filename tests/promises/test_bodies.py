@@ -1,4 +1,4 @@
-"""Tests that the client sends the same jobs as past releases, so that a retry across an upgrade does not conflict."""
+"""Tests that the client sends the jobs of the last release, so that a retry across an upgrade is idempotent."""
 
 import json
 import shutil
@@ -6,26 +6,22 @@ import shutil
 import pytest
 
 from tests.promises.bodies import FILE_NAME, FORMAT_VERSION, body_digests
-from tests.promises.record import RELEASED, lay_out_corpus
+from tests.promises.record import LAST_RELEASE, lay_out_corpus
 
-RECORDS = sorted(RELEASED.glob(f"*/corpus/{FILE_NAME}"))
+RECORD = LAST_RELEASE / "corpus" / FILE_NAME
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("record", RECORDS, ids=lambda record: record.parents[1].name)
-def test_client_sends_the_same_jobs_as_past_releases(record, tmp_path, monkeypatch):
-    """Every input gives the recorded jobs. A new case must be recorded for each release."""
-    lay_out_corpus(record.parents[1], tmp_path)
-    shutil.copy(record.with_name("clocks.csv"), tmp_path)
+def test_client_sends_the_jobs_of_the_last_release(tmp_path, monkeypatch):
+    """Every input gives the recorded jobs."""
+    lay_out_corpus(LAST_RELEASE, tmp_path)
+    shutil.copy(RECORD.with_name("clocks.csv"), tmp_path)
     monkeypatch.chdir(tmp_path)
-    released = json.loads(record.read_bytes())
+    released = json.loads(RECORD.read_bytes())
     assert released.pop("format_version") == FORMAT_VERSION
     assert body_digests() == released
 
 
 def test_every_case_has_recorded_jobs():
     """A case with a typo would send nothing, and so compare nothing."""
-    assert RECORDS
-    assert [
-        case for record in RECORDS for case, digests in json.loads(record.read_bytes()).items() if not digests
-    ] == []
+    assert [case for case, digests in json.loads(RECORD.read_bytes()).items() if not digests] == []

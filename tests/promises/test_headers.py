@@ -1,4 +1,4 @@
-"""Tests that headers ignored by earlier releases never fail a job, since publishers may already use them."""
+"""Tests that a publisher's own headers never fail a job, as the wire protocol's page promises."""
 
 import json
 import random
@@ -9,12 +9,12 @@ import pytest
 
 from heimdall.wire.job import JobHeaders
 
-READ_BY_EVERY_RELEASE = {
+STRICT = {
     *("session_id", "capture_time", "deadline_ms", "confidence", "cache_enabled", "continue_on_error"),
     *("answer", "sigmf", "claim"),
 }
 READ_TODAY = {field.alias or name for name, field in JobHeaders.model_fields.items()}
-ADDED = {name for name in READ_TODAY - READ_BY_EVERY_RELEASE if not name.startswith("heimdall-")}
+ADDED = {name for name in READ_TODAY - STRICT if not name.startswith("heimdall-")}
 SCALARS = [None, True, 17, -(2**40), 1.5, Decimal("2.5"), "", "roof", "ü" * 999, bytearray(b"\xff"), datetime.now(UTC)]
 DOCUMENTS = [
     None,

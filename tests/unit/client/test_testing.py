@@ -109,8 +109,6 @@ def test_users_own_test_doubles_need_no_connection():
         assert client.locate(CAPTURE) is mock.locate.return_value
 
 
-
-
 async def test_locate_many_refuses_one_job_id_in_every_class():
     """All jobs would get the first one's result."""
     refusal = partial(pytest.raises, heimdall.CaptureError, match="cannot share one job_id")

@@ -81,8 +81,6 @@ def test_production_alias_selects_the_served_version(registry, model):
     assert record.created_ms > 1_600_000_000_000
 
 
-
-
 def test_registering_promotes_only_on_request(registry, model):
     """A forgotten alias must not put a version into production."""
     with pytest.raises(TypeError, match="alias"):

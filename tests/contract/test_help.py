@@ -74,10 +74,9 @@ def test_make_help_lists_every_target_under_a_heading():
     assert text.lstrip().startswith("Try it\n  make demo")
 
 
-@pytest.mark.parametrize("model", ["builtin", "anywhere"])
-def test_make_run_accepts_both_names_of_the_built_in_model(model):
-    """`MODEL=builtin` and its older name `anywhere` both start the built-in model."""
-    assert "--model builtin" in make("--dry-run", "run", f"MODEL={model}").stdout
+def test_make_run_starts_the_built_in_model():
+    """`MODEL=builtin` is passed on to `heimdall up`."""
+    assert "--model builtin" in make("--dry-run", "run", "MODEL=builtin").stdout
 
 
 def test_make_demo_rejects_an_unknown_model():

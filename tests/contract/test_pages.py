@@ -59,8 +59,9 @@ def test_every_readiness_blocker_and_control_command_is_documented() -> None:
 def test_documented_environment_variables_exist(page: Path) -> None:
     """Every `HEIMDALL_` variable in the documentation is read by the code."""
     named = set(re.findall(rf"{ENV_PREFIX}[A-Z_]+[A-Z]", page.read_text(encoding="utf-8")))
+    removed = {"HEIMDALL_KERNELS"} if page.name == "CHANGELOG.md" else set()
     of_gateway = {str(parameter.envvar) for parameter in typer.main.get_command(gateway).params if parameter.envvar}
-    assert named <= {ENV_PREFIX + name.upper() for name in Settings.model_fields} | LOCAL | of_gateway
+    assert named <= {ENV_PREFIX + name.upper() for name in Settings.model_fields} | LOCAL | of_gateway | removed
 
 
 @pytest.mark.parametrize("page", OWN_PAGES, ids=lambda page: page.name)

@@ -43,19 +43,17 @@ def warnings(caplog, *loggers):
         ({"height_m": 900}, WARNED, []),
     ],
 )
-async def test_client_warns_once_when_an_old_worker_ignores_transmitter_options(
-    amqp_url, caplog, stated, members, ignored
-):
-    """The client warns once if an old worker ignores a job's transmitter options.
+async def test_client_warns_once_when_the_model_ignores_transmitter_options(amqp_url, caplog, stated, members, ignored):
+    """The client warns once if the model ignores a job's transmitter options.
 
-    The client recognises an old worker by the absence of the `signal` and `path` fields from its results.
+    The client recognises that by the absence of the `signal` and `path` fields from its results.
     """
     async with fake_worker(amqp_url) as worker, HeimdallClient(amqp_url) as client:
         worker.answer = lambda message: result(message.message_id, **members)
         for _ in range(2):
             await client.locate(replace(capture(), transmitter=Transmitter(**stated)))
     assert [text.partition(":")[0] for text in warnings(caplog)] == [
-        f"the worker ignored the transmitter's {what}" for what in ignored
+        f"the workers' model does not use the transmitter's {what}" for what in ignored
     ]
 
 

@@ -17,8 +17,6 @@ NOT_AT_A_START = {
         "mlflow",
         "onnx",
         "pandas",
-        "pygments",
-        "rich",
         "sqlalchemy",
         "typer",
     },

@@ -33,6 +33,7 @@ from heimdall.amqp.connect import Nodes, connect
 from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.rpc import RpcClient
+from heimdall.steps.queue import QueueTransport
 
 
 def job() -> JobMessage:
@@ -185,8 +186,9 @@ async def test_locate_many_consumes_captures_lazily(monkeypatch: pytest.MonkeyPa
         for taken in range(1, 21):
             yield Capture(samples=np.ones(taken, np.complex64), sample_rate=1e3)
 
-    async def locate(capture: Capture) -> int:
+    async def result(_transport, request, _options) -> int:
         nonlocal ended
+        capture = request.transmission.job
         assert taken - ended <= 4  # The three in progress, and the next.
         await asyncio.sleep(0.001 * (taken % 3))
         ended += 1
@@ -194,7 +196,7 @@ async def test_locate_many_consumes_captures_lazily(monkeypatch: pytest.MonkeyPa
             raise HeimdallError("the seventh")
         return capture.length
 
-    monkeypatch.setattr(client, "locate", locate)
+    monkeypatch.setattr(QueueTransport, "result", result)
     found = await client.locate_many(captures(), concurrency=3)
     assert [str(outcome) for outcome in found] == [str(n) if n != 7 else "the seventh" for n in range(1, 21)]
 

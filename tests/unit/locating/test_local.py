@@ -14,12 +14,13 @@ import onnx
 import pytest
 from blake3 import blake3
 
+from heimdall import local
 from heimdall.amqp.job_message import make_job
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, LocalizationError, ModelRejected
 from heimdall.jobs.digests import input_digest
 from heimdall.local import Locator, locate
-from heimdall.locating import file_model, local
+from heimdall.locating import file_model
 from tests.support.captures import simulated, windows
 from tests.support.models import SAMPLE_RATE, contract, expected_position, tone, write_model
 from tests.support.networks import Layout

@@ -62,6 +62,7 @@ nav:
           - SigMF extension: schemas/heimdall.sigmf-ext.md
           - The gateway: docs/gateway.md
           - Errors: docs/errors.md
+          - Warnings: docs/warnings.md
           - Python API: docs/api.md
           - Commands: docs/commands.md
           - Glossary: docs/glossary.md

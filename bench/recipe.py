@@ -25,6 +25,7 @@ from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.fixes import JobSpec, read_fixes
 from heimdall.locating.loading import load_model
+from heimdall.locating.members import Members
 from heimdall.locating.results import LocatedJob, result_members
 from heimdall.locating.runs import Run, StepTimes, samples_of
 from heimdall.model.admission import Admission
@@ -304,7 +305,7 @@ def _located(fix: Estimate, axes: PrincipalAxes, ellipses: Sequence[ErrorEllipse
     }
 
 
-def _encode(result: dict[str, Any], timestamp: str) -> Answer:
+def _encode(result: Members | dict[str, Any], timestamp: str) -> Answer:
     result["timestamp"] = timestamp
     body = orjson.dumps(result, option=orjson.OPT_SERIALIZE_NUMPY)
     envelope = {"event": COMPLETE, "timestamp": timestamp, "data": orjson.Fragment(body)}

@@ -9,6 +9,7 @@ from pydantic.fields import FieldInfo
 from yarl import URL
 
 from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, REASON_TABLE, Disposition
+from heimdall.wire.warnings import WARNING_TABLE
 from worker.config import ENV_PREFIX, Settings
 from worker.config.aliases import COMPOSED, DIRECT
 from worker.telemetry.metrics import STAGES, Metrics
@@ -71,6 +72,28 @@ _REASONS_HEAD: Final = """\
 An error may also have a `reason`, which is more specific than its code. Later releases may add codes and reasons, so
 your program should accept unknown ones."""
 
+_WARNINGS_HEAD: Final = """\
+# Warnings
+
+A fix's `position`, `ellipse` and `geojson` can be used without reading its warnings. Faulty input is repaired if that
+is possible, and [refused](errors.md) if its position would mean nothing. Any other doubt
+[widens the ellipse](methods.md#covering-a-doubt) as far as it can move the fix. A warning says which of these happened,
+and what would shrink the ellipse. Later releases may add codes, so your program should accept unknown ones.
+
+| what is done | meaning |
+|---|---|
+| repaired | The fix does not rest on the faulty part of the input. |
+| covered | The ellipse is widened as far as the doubt can move the fix. |
+| noted | The position and the ellipse stay as they are. |
+"""
+
+_CLIENT_WARNINGS_HEAD: Final = """\
+## Added by the client
+
+These need the user's files, or many fixes together. Heimdall's commands, its Python clients and the gateway's uploads
+add them, and widen the ellipse. The outcome in Redis and the event do not have them.
+"""
+
 _CONFIGURATION_HEAD: Final = """\
 # Configuration
 
@@ -124,6 +147,7 @@ without it, whatever `HEIMDALL_PROVIDER_FALLBACK` says.
 def page_files() -> Iterator[tuple[str, str]]:
     """Yield each generated page's path, relative to the project root, and its text."""
     yield "docs/errors.md", _page(_ERRORS_HEAD.format(**_error_words()), _errors())
+    yield "docs/warnings.md", _page(_WARNINGS_HEAD, _warnings())
     yield "docs/configuration.md", _page(_CONFIGURATION_HEAD, _settings() + _ALIASES_HEAD + _aliases())
     yield "docs/metrics.md", _page(_METRICS_HEAD, _metrics())
 
@@ -156,6 +180,18 @@ def _errors() -> str:
             _table(("reason", "code", "title", "what to do"), reasons),
         ]
     )
+
+
+def _warnings() -> str:
+    def table(*, by_client: bool) -> str:
+        rows = [
+            (f"`{code}`", f"`{row.flag}`" if row.flag else "none", row.handling.value, row.meaning)
+            for code, row in WARNING_TABLE.items()
+            if row.by_client == by_client
+        ]
+        return _table(("warning", "its flag", "what is done", "meaning"), rows)
+
+    return f"## Given by the model\n\n{table(by_client=False)}\n\n{_CLIENT_WARNINGS_HEAD}\n{table(by_client=True)}"
 
 
 def _settings() -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Unpack, cast
 
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
-from heimdall.files.reading import ReadOptions
+from heimdall.files.reading import ReadOptions, options_or_default
 from heimdall.locating.members import Members
 from heimdall.omissions import InputReport, reporting
 from heimdall.options import JobOptions, check_options
@@ -55,6 +55,7 @@ class Locator:
     Args:
         model: an ONNX file, with its contract embedded or in `contract.json` beside it. The default is the built-in
             model.
+        contract: a contract's file to use instead of the model's own.
 
     Raises:
         ModelRejected: the file cannot be loaded, has no valid contract, or does not reproduce its golden vectors.
@@ -67,8 +68,8 @@ class Locator:
         (45.11, 7.53)
     """
 
-    def __init__(self, model: ModelPath | None = None) -> None:
-        self._here = load_here(model)
+    def __init__(self, model: ModelPath | None = None, *, contract: ModelPath | None = None) -> None:
+        self._here = load_here(model, None if contract is None else Path(contract))
 
     def locate(
         self, capture: Locatable, *, progress: Progress | None = None, **options: Unpack[JobOptions]
@@ -222,6 +223,8 @@ def locate_all(  # noqa: PLR0913
     """
     check_options(options, JobOptions.__annotations__)
     here = _builtin() if model is None else load_here(model)
+    if not isinstance(capture, Locatable):
+        reading = options_or_default(reading).beyond_annotations()
     recording = _as_transmission(capture, receivers, time_sigma_ns, reading, options.get("report"))
     recording = replace(recording, job_id=options.get("job_id"))
     searched = Search(recording, options, min_snr_db).run(here, progress)

@@ -18,6 +18,7 @@ from heimdall.band.ratios import ratio_change_db
 from heimdall.band.spectrogram import Levels
 from heimdall.geo.wgs84 import destination, wgs84_to_enu
 from heimdall.wire.result import LocalizationResult
+from heimdall.wire.warnings import WarningCode
 
 Array = NDArray[np.float64]
 
@@ -71,6 +72,8 @@ _REGULAR: Final = 0.6
 
 The fixes of such groups may then lie further apart, and still be attributed to one transmitter.
 """
+_FEWEST_HOPS: Final = 3
+"""Fewest emissions that form a hopping sequence. Any two bursts of similar length look like hops."""
 _COMPARED: Final = 16
 """Maximum number of a group's emissions to compare with another group, which bounds the run time."""
 _MOST_INDEPENDENT: Final = 0.8
@@ -109,6 +112,8 @@ class Sighting:
 
     Attributes:
         levels: each receiver's power in the emission, relative to the noise.
+        estimate: the fix before any widening. What a widened ellipse covers, such as a misplaced receiver, moves all
+            fixes alike, so it must not make neighbours match.
         mixed: whether the emission seems to contain two transmitters.
         doubtful: whether the emission is mixed or its arrival times are inconsistent.
         answer: the result, stored as JSON to save memory.
@@ -126,11 +131,12 @@ class Sighting:
     @classmethod
     def of(cls, emission: Emission, levels: Levels, fix: LocalizationResult) -> Self:
         """Create a `Sighting`, which pairs a detected emission with its position fix."""
-        estimate = Estimate(fix.position.latitude, fix.position.longitude, np.array(fix.covariance_m2))
+        own = fix.candidates[0] if fix.candidates else fix
+        estimate = Estimate(fix.position.latitude, fix.position.longitude, np.array(own.covariance_m2))
         codes = {warning.code for warning in fix.warnings}
-        mixed = not codes.isdisjoint({"two_transmitters", "fading_or_two_transmitters"})
+        mixed = not codes.isdisjoint({WarningCode.TWO_TRANSMITTERS, WarningCode.FADING_OR_TWO_TRANSMITTERS})
         # A fix without a faulty receiver is better than one that was too coarse to notice the fault.
-        doubtful = mixed or ("inconsistent" in fix.flags and "receiver_left_out" not in codes)
+        doubtful = mixed or ("inconsistent" in fix.flags and WarningCode.RECEIVER_LEFT_OUT not in codes)
         return cls(emission, levels, estimate, mixed, doubtful, fix.model_dump_json())
 
     def is_like(self, other: "Sighting") -> bool:
@@ -196,12 +202,19 @@ class Group:
         The value is their statistical distance divided by the largest distance accepted. Matching groups are parts of
         one signal, or frequency hops of one transmitter.
         """
-        misfit = self.estimate.distance(other.estimate) / GATE
+        misfit = self.for_matching.distance(other.for_matching) / GATE
         is_near = math.hypot(*self.estimate.offset_m(other.estimate)) < NEAR_M
         if misfit > _LOOSE and not is_near:
             return math.inf
         gate = _gate(self.sightings, other.sightings, is_near=is_near)
         return misfit / gate if gate else math.inf
+
+    @property
+    def for_matching(self) -> Estimate:
+        """The mean, with at most the best fix's variance. Otherwise, each wrong merge widens the gate for the next."""
+        covariance_m2 = self.estimate.covariance_m2
+        excess = float(covariance_m2.trace() / self.best.estimate.covariance_m2.trace())
+        return self.estimate._replace(covariance_m2=covariance_m2 / max(excess, 1.0))
 
     def _mean(self) -> Estimate:
         """Return the weighted mean of the fixes, with its covariance.
@@ -256,7 +269,8 @@ def _gate(group: Sequence[Sighting], other: Sequence[Sighting], *, is_near: bool
     if is_near and any(emission.is_next_to(member) for emission in others for member in own):
         return math.inf
     hops = share_of_hops(own[:_COMPARED], others)
-    if hops > _REGULAR or mostly(Emission.is_keyed_with):
+    is_sequence = hops > _REGULAR and len(own) + len(others) >= _FEWEST_HOPS
+    if is_sequence or mostly(Emission.is_keyed_with):
         return _LOOSE
     if hops or mostly(Emission.may_be_part_of):
         return usual

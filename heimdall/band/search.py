@@ -12,7 +12,7 @@ from heimdall.capture import Capture
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.options import JobOptions
-from heimdall.wire.problems import ErrorCode, Reason
+from heimdall.wire.problems import QUIET_CHANNEL, ErrorCode
 from heimdall.wire.result import LocalizationResult
 
 _PARTS, _PART_SAMPLES = 4, 512
@@ -22,7 +22,7 @@ An emission is mixed if it seems to contain two transmitters. Its parts are then
 """
 _COHERENCE_STEP: Final = 0.001
 """Resolution to which coherence is rounded in results."""
-_NOT_LOCATABLE: Final = (Reason.NO_COMMON_SIGNAL, ErrorCode.TOO_FEW_SAMPLES, ErrorCode.INFERENCE_FAILED)
+_NOT_LOCATABLE: Final = (*QUIET_CHANNEL, ErrorCode.TOO_FEW_SAMPLES, ErrorCode.INFERENCE_FAILED)
 """Errors that affect only a single emission. Any other error would recur for every emission."""
 
 

@@ -1,26 +1,26 @@
 """Build the result for each transmitter found in a band: its position, emissions and warnings."""
 
-import math
 import os
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 import numpy as np
-import orjson
 from pydantic import Field
 
 from heimdall.band.emission import Emission
 from heimdall.band.merge import Group
 from heimdall.capture import Capture
-from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
-from heimdall.geo.geojson import FixIdentity, feature_collections
-from heimdall.locating.confidence import default_confidence
+from heimdall.geo.covering import covering_both
+from heimdall.geo.geojson import FixIdentity
+from heimdall.locating.ellipses import restate
+from heimdall.locating.members import FixMembers
 from heimdall.output import presenting
 from heimdall.output.wording import format_frequency, format_period
 from heimdall.wire.result import Cell, FixWarning, LocalizationResult, Quality, Signal
 from heimdall.wire.time import DateTime, later
+from heimdall.wire.warnings import WarningCode
 
 Kind = Literal["continuous", "intermittent", "hopping"]
 
@@ -173,7 +173,7 @@ def _transmitter(name: str, group: Group, capture: Capture, *, compact: bool) ->
     identity = FixIdentity(best.job_id, 0, None, date, best.model_version)
     return LocatedTransmitter.model_validate(
         dict(best)
-        | _position(group, [ellipse.confidence for ellipse in best.ellipses], None if compact else identity)
+        | _position(group, best, None if compact else identity)
         | {
             "capture_time": date,
             "center_frequency_hz": capture.center_frequency,
@@ -197,28 +197,18 @@ def _transmitter(name: str, group: Group, capture: Capture, *, compact: bool) ->
     )
 
 
-def _position(group: Group, confidences: Sequence[float], drawn_as: FixIdentity | None) -> dict[str, Any]:
+def _position(group: Group, best: LocalizationResult, drawn_as: FixIdentity | None) -> FixMembers:
     """Return the result fields that describe a group's merged position and its uncertainty."""
     latitude, longitude, covariance_m2 = group.estimate
     (ee, en), (_, nn) = covariance_m2.tolist()
-    axes = principal_axes(((ee, en), (en, nn)))
-    ellipses = error_ellipses(axes, confidences)
-    members = {
+    members: FixMembers = {
         "position": {"latitude": latitude, "longitude": longitude},
-        "covariance_m2": ((ee, en), (en, nn)),
-        "uncertainty": {
-            "sigma_x": math.sqrt(ee),
-            "sigma_y": math.sqrt(nn),
-            "theta": axes.theta_deg,
-            "confidence_interval": confidences[0],
-        },
-        "ellipse": ellipse_members(ellipses[0]),
-        "ellipses": list(map(ellipse_members, ellipses)),
-        "confidence": default_confidence(axes.sigma_major_m, axes.sigma_minor_m),
+        "ellipses": [ellipse.model_dump() for ellipse in best.ellipses],
+        "candidates": [candidate.model_dump() for candidate in best.candidates],
+        "flags": (),
     }
-    if drawn_as is not None:
-        [collection] = feature_collections([drawn_as], [latitude], [longitude], [ellipses])
-        members["geojson"] = orjson.loads(orjson.dumps(collection, option=orjson.OPT_SERIALIZE_NUMPY))
+    merged_m2 = (ee, en), (en, nn)
+    restate(members, covering_both(best.covariance_m2, merged_m2) if best.candidates else merged_m2, drawn_as)
     return members
 
 
@@ -243,11 +233,11 @@ def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
             of_weight[doubt] += 1.0 if sighting is group.best else weights.get(sighting, 0.0) / weight
             of_time[doubt] += sighting.emission.duration_s / duration_s
     applying = {doubt for doubt in of_time if of_weight[doubt] > _TELLING_WEIGHT or of_time[doubt] > _TELLING_TIME}
-    if "two_transmitters" in warnings:
-        warnings["two_transmitters"] = FixWarning(code="two_transmitters", detail=_MIXED)
+    if WarningCode.TWO_TRANSMITTERS in warnings:
+        warnings[WarningCode.TWO_TRANSMITTERS] = FixWarning(code=WarningCode.TWO_TRANSMITTERS, detail=_MIXED)
     kept = [warning for code, warning in warnings.items() if code in applying]
     if (why := _unconfirmed(group)) is not None:
-        kept.append(FixWarning(code="unconfirmed", detail=f"this may not be a separate transmitter: {why}"))
+        kept.append(FixWarning(code=WarningCode.UNCONFIRMED, detail=f"this may not be a separate transmitter: {why}"))
     return [flag for flag in flags if flag in applying], kept
 
 
@@ -255,7 +245,7 @@ def _reworded(fix: LocalizationResult) -> Quality | None:
     """Return a fix's quality, with the note about two transmitters reworded to suit a band search."""
     if fix.quality is None:
         return None
-    words = {warning.detail: _MIXED for warning in fix.warnings if warning.code == "two_transmitters"}
+    words = {warning.detail: _MIXED for warning in fix.warnings if warning.code == WarningCode.TWO_TRANSMITTERS}
     return fix.quality.model_copy(update={"notes": [words.get(note, note) for note in fix.quality.notes]})
 
 

@@ -2,55 +2,42 @@
 
 from collections.abc import Sequence
 from statistics import median
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
-from numpy.typing import ArrayLike, NDArray
 
-from heimdall.geo.paths import MEAN_RADIUS_M, path_length_m
+from heimdall.geo.paths import path_length_m, radio_horizon_m
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS
 from heimdall.geo.sites import coordinates_of, separations_m
 from heimdall.model.altitudes import Place, is_harmful
+from heimdall.model.propagation import SHORT_WAVE_HZ
 from heimdall.receivers.rounding import STEPS_PER_SIGMA, in_metres, position_steps_m
 from heimdall.wire.geo import Point, Receiver
 
-_SKY_WAVE_BELOW_HZ: Final = 30e6
-"""The upper edge of the HF band. Higher frequencies rarely propagate beyond the horizon."""
-_RADIO_EARTH_M: Final = 4 / 3 * MEAN_RADIUS_M
-"""The effective Earth radius (4/3 of the true one), which accounts for atmospheric refraction."""
-_DOUBTFUL_BEYOND_M, _MOST_BEYOND_M = 130_000.0, 300_000.0
-"""Distances beyond the radio horizon at which a reference transmitter is doubtful, and cannot have been received.
+_DOUBTFUL_BEYOND_M: Final = 130_000.0
+"""Distance beyond the radio horizon from which a reference is out of reach.
 
-They are the horizons of mountains of 1,000 and 5,000 m, since the user may have omitted the height.
+It is the horizon of a mountain of 1,000 m, since the user may have omitted the height.
 """
 _WIDE_NETWORK_BASELINES: Final = 3.0
 """Distance, in baselines, up to which a reference beyond the horizon is plausible if its frequency is unknown.
 
 A network that wide has been built for long or short waves.
 """
-_WRONG_SIGNS: Final = (-1, 1), (1, -1), (-1, -1)
 _MAST_SHARE, _HIGHEST_MAST_M = 0.1, 1500.0
 """How far above the receivers a reference without a height may be: a share of the network's size, up to a summit."""
 
 
-class Doubt(NamedTuple):
-    """A reason to distrust a reference's position. If correct input can cause it too, it is not conclusive."""
+def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: float | None) -> str | None:
+    """Return the cause and the cure if a reference transmitter is far beyond every receiver's range.
 
-    reason: str
-    is_conclusive: bool
-
-
-def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: float | None) -> Doubt | None:
-    """Return a doubt if a reference transmitter is far beyond every receiver's range.
-
-    Frequencies below 30 MHz reach beyond the horizon, so there only swapped coordinates are doubted. An unknown
-    frequency may be that low, so the distance is conclusive only if another sign would put the reference nearby.
+    Frequencies below 30 MHz reach beyond the horizon, so there only swapped coordinates are doubted.
     """
     if not receivers:
         return None
     latitudes, longitudes, heights_m = coordinates_of(receiver.geolocation for receiver in receivers)
     distances_m = path_length_m((place.latitude, place.longitude, 0), (latitudes, longitudes, 0))
-    beyond_m = float(np.min(distances_m - _horizon_m(place.altitude_m) - _horizon_m(heights_m)))
+    beyond_m = float(np.min(distances_m - radio_horizon_m(place.altitude_m) - radio_horizon_m(heights_m)))
     if beyond_m < _DOUBTFUL_BEYOND_M:
         return None
     nearest_m, baseline_m = float(distances_m.min()), max(separations_m(tuple(receivers)), default=0.0)
@@ -66,14 +53,13 @@ def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: floa
     )
     if is_far and abs(place.longitude) <= 90 and is_near(place.longitude, place.latitude):  # noqa: PLR2004 - the pole
         advice = f"latitude comes first, so you probably mean {place.longitude:g},{place.latitude:g}"
-        return Doubt(f"{where}: {advice}", is_conclusive=True)
-    if frequency_hz < _SKY_WAVE_BELOW_HZ if frequency_hz else not is_far:
+        return f"{where}: {advice}"
+    if frequency_hz < SHORT_WAVE_HZ[1] if frequency_hz else not is_far:
         return None
-    has_wrong_sign = any(is_near(north * place.latitude, east * place.longitude) for north, east in _WRONG_SIGNS)
     on_short_wave = "" if frequency_hz else "; on long or short wave, give --freq"
-    return Doubt(
-        f"{where}: check the signs, and that latitude comes first. For an aircraft, give its height{on_short_wave}",
-        is_conclusive=beyond_m > _MOST_BEYOND_M and (bool(frequency_hz) or has_wrong_sign),
+    return (
+        f"{where}: check the digits and signs, and that latitude comes first. "
+        f"For an aircraft, give its height{on_short_wave}"
     )
 
 
@@ -102,7 +88,3 @@ def position_rounded(place: Point, sigma_m: float) -> str | None:
         f"the reference's coordinates look rounded. If they are, that biases every later fix by about "
         f"{in_metres(rounding_m)} m: give them with more digits"
     )
-
-
-def _horizon_m(height_m: ArrayLike) -> NDArray[np.float64]:
-    return np.asarray(np.sqrt(2 * _RADIO_EARTH_M * np.maximum(height_m, 0)))

@@ -219,11 +219,8 @@ def _object(objection: str | None, *, force: bool) -> None:
 
 
 def _check_reach(heard: _References, *, force: bool) -> None:
-    doubt = out_of_reach(heard.place, heard.receivers, heard.frequency_hz)
-    if doubt and doubt.is_conclusive:
-        _object(doubt.reason, force=force)
-    elif doubt:
-        _warn(doubt.reason)
+    if objection := out_of_reach(heard.place, heard.receivers, heard.frequency_hz):
+        _object(objection, force=force)
 
 
 def _warn_of_assumptions(heard: _References, sigma_m: float) -> None:
@@ -345,8 +342,6 @@ def _references_from_recordings(
         log_notes(logger, loaded.classified_notes, report)
         if loaded.assumed:
             overridden_m |= loaded.assumed.overridden_m
-            for _, doubt in loaded.assumed.about_span((0.0, loaded.capture.duration_s), "give --part {start}:{end}"):
-                _warn(printable(f"{loaded.name}: {doubt}"))
         frequency_hz = loaded.capture.center_frequency
         receivers |= {receiver.id: receiver for receiver in loaded.capture.receivers}
         try:

@@ -80,8 +80,6 @@ class Progress:
     def _warn_of_assumptions(self, source: Source) -> None:
         """Report what may spoil the fixes. They cannot say so themselves, because only the workers see them."""
         warnings = dict(source.assumed.about_positions(clock_sigma_m(source.receivers)))
-        if self._windows.window_s is None:
-            warnings.update(source.assumed.about_span((0.0, source.duration_s), "give --window-ms"))
         for code, message in warnings.items():
             if code not in self.report.warnings:  # Said at once, because watching has no end.
                 logger.warning("%s: %s", printable(source.name), printable(message))

@@ -15,8 +15,9 @@ from heimdall.capture import Capture, with_time_sigma
 from heimdall.client import HeimdallClient
 from heimdall.errors import BrokerUnreachable, LocalizationError, LocalizationTimeout, PublishRefused
 from heimdall.files.alignment import Aligned
+from heimdall.files.annotations import marked_in
 from heimdall.files.folders import identity, slug
-from heimdall.files.notes import Reduced, log_notes
+from heimdall.files.notes import NotChosen, Reduced, log_notes
 from heimdall.files.reading import ReadOptions
 from heimdall.files.reduction import read_best
 from heimdall.files.sources import Source, is_growing
@@ -28,7 +29,7 @@ from heimdall.steps.prepare import job_of
 from heimdall.steps.resample import wanted_rate
 from heimdall.watching.journal import Journal
 from heimdall.wire.job import ROUTING_KEY
-from heimdall.wire.problems import ErrorCode, Reason
+from heimdall.wire.problems import QUIET_CHANNEL, ErrorCode
 from heimdall.wire.time import NANOSECONDS
 
 logger = logging.getLogger(__name__)
@@ -277,7 +278,7 @@ class Publishing:
     def _refused(self, source: Source, error: LocalizationError) -> float | None:
         if (rate := wanted_rate(error)) is not None:
             return rate
-        if error.reason == Reason.NO_COMMON_SIGNAL:  # Silence is normal, and the worker has accepted the rate.
+        if error.reason in QUIET_CHANNEL:  # Silence is normal, and the worker has accepted the rate.
             return source.sample_rate
         if error.code not in _SINGLE_JOB_ERRORS:
             raise error
@@ -294,12 +295,14 @@ class Publishing:
 
     def _read(self, source: Source, stretch: Stretch, rate: float) -> Capture:
         how = self._how
-        if how.limit_bytes is not None and stretch.duration_s is None and isinstance(source, Aligned):
+        is_whole = stretch.duration_s is None
+        marked = marked_in(source) if is_whole else None
+        if marked or (is_whole and how.limit_bytes is not None and isinstance(source, Aligned)):
             reading = ReadOptions(
                 resample=None if rate == source.sample_rate else rate, time_sigma_ns=how.time_sigma_ns
             )
-            loaded = read_best(source, reading, how.limit_bytes)
-            log_notes(logger, (note for note in loaded.classified_notes if isinstance(note, Reduced)))
+            loaded = read_best(source, reading, how.limit_bytes, marked)
+            log_notes(logger, (note for note in loaded.classified_notes if isinstance(note, Reduced | NotChosen)))
             capture = loaded.capture
         else:
             capture = source.read(stretch, rate)

@@ -132,7 +132,7 @@ class ExampleReader:
     def _admitted(self, part: Labelled) -> tuple[Capture, JobDataset]:
         """Load the samples that `heimdall evaluate` would send, or all those of a kept job, at the model's rate."""
         if part.is_kept:
-            loaded = next(load_scenes([part.path], ReadOptions(), limit_bytes=None))
+            loaded = next(load_scenes([part.path], ReadOptions().beyond_annotations(), limit_bytes=None))
         else:
             loaded = load(part.path, part.options, warn=False)
         capture, notes = loaded.capture, list(loaded.classified_notes)

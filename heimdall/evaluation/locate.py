@@ -10,12 +10,12 @@ from heimdall.errors import HeimdallError
 from heimdall.evaluation.labels import Label, Labelled
 from heimdall.evaluation.scenes import Scene, failed, located
 from heimdall.files.load import load
-from heimdall.model.lengths import LENGTH_WARNING_FLAGS
 from heimdall.options import JobOptions
 from heimdall.steps.locate import Here
 from heimdall.support.message import without_advice
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import BatchResult
+from heimdall.wire.warnings import WarningCode
 
 
 async def ask_all(  # noqa: PLR0913 - the last three are named at the call
@@ -94,7 +94,7 @@ async def _scenes(
         for outcome in outcomes
         if not isinstance(outcome, Problem)
         for warning in outcome.warnings
-        if warning.code in LENGTH_WARNING_FLAGS
+        if warning.code in {WarningCode.INPUT_PADDED, WarningCode.SAMPLES_UNUSED}
     }
     scenes = [
         failed(recording.name, sample, outcome)

@@ -14,7 +14,7 @@ from heimdall.output.event_data import Receivers, ellipse_ring, fix_rows, format
 from heimdall.output.places import Position
 from heimdall.output.rows import Row, row
 from heimdall.output.wording import doubts, format_level, is_doubtful
-from heimdall.wire.result import Fix, SecondPosition
+from heimdall.wire.result import Candidate, Fix, SecondPosition
 from heimdall.wire.text import printable
 
 _COLOURS: Final = {
@@ -107,6 +107,8 @@ def _ellipses(found: Found) -> str:
     text = _placemark(name, "doubtful" if is_doubtful(fix) else "fix", _polygon(fix), about)
     if fix.second_position:
         text += _placemark(f"{name}, second position", "second", _polygon(fix.second_position), about)
+    for rank, candidate in enumerate(fix.candidates, 1):
+        text += _placemark(f"{found.name}: candidate {rank}", "second", _polygon(candidate), about)
     return text
 
 
@@ -140,7 +142,7 @@ def _line(positions: list[Position]) -> str:
     return f"<LineString><tessellate>1</tessellate>{_coordinates(drawn)}</LineString>"
 
 
-def _polygon(place: Fix | SecondPosition) -> str:
+def _polygon(place: Fix | SecondPosition | Candidate) -> str:
     ring = ellipse_ring(place.position, largest_ellipse(place))
     outline = f"<outerBoundaryIs><LinearRing>{_coordinates([*ring[:-1], ring[0]])}</LinearRing></outerBoundaryIs>"
     return f"<Polygon><tessellate>1</tessellate>{outline}</Polygon>"

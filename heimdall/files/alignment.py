@@ -11,7 +11,7 @@ from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.files.notes import LeftOut, Routine
 from heimdall.files.reading import MILLISECOND_NS, Loaded, ReadOptions, retuned
-from heimdall.files.recording import StoredCapture
+from heimdall.files.recording import SpanS, StoredCapture
 from heimdall.files.spans import (
     Span,
     Stream,
@@ -35,6 +35,7 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.transmitter import Transmitter
+from heimdall.wire.warnings import WarningCode
 
 _LARGE_ERROR_NS: Final = 100 * MILLISECOND_NS
 """Threshold above which a receiver's known clock error is removed from its start time before alignment."""
@@ -108,26 +109,33 @@ class Aligned:
         return (self.end_ns - self.start_ns) / NANOSECONDS
 
     @property
+    def marked_s(self) -> tuple[SpanS, ...]:
+        """The parts of this span that any stream's annotations mark as signals."""
+        marked_s = set()
+        for stream in self.streams:
+            lead_s = (self.start_ns - start_of(stream)) / NANOSECONDS
+            marked_s |= {(max(start - lead_s, 0), min(end - lead_s, self.duration_s)) for start, end in stream.marked_s}
+        return tuple((start_s, end_s) for start_s, end_s in sorted(marked_s) if start_s < end_s)
+
+    @property
     def assumed(self) -> Assumptions:
         """What is assumed in locating this span."""
         overridden_m: dict[str, float] = {}
-        free_running_s, marked_s, rounded = {}, set(), []
+        free_running_s, rounded = {}, []
         for stream in self.streams:
             overridden_m |= stream.assumed.overridden_m
             lead_s = (self.start_ns - start_of(stream)) / NANOSECONDS
-            marked_s |= {(max(start - lead_s, 0), min(end - lead_s, self.duration_s)) for start, end in stream.marked_s}
             if stream.time_sigma_ns is None and clock_of(stream.receivers[0]) is None:
                 free_running_s[_id(stream)] = lead_s
                 if not has_exact_time(stream):
                     rounded.append(_id(stream))
-        suspects = {"order_assumed": _BY_ORDER} if self.is_by_order else {}
+        suspects = {WarningCode.ORDER_ASSUMED: _BY_ORDER} if self.is_by_order else {}
         # Receivers that start at one and the same whole millisecond were triggered, and not rounded.
         if rounded and len({start_of(stream) for stream in self.streams}) > 1:
-            suspects["start_rounded"] = _ROUNDED.format(", ".join(rounded))
-        inside_s = tuple(sorted((start_s, end_s) for start_s, end_s in marked_s if start_s < end_s))
+            suspects[WarningCode.START_ROUNDED] = _ROUNDED.format(", ".join(rounded))
         starts_ns = {stream.receivers[0]: start_of(stream) for stream in self.streams if _id(stream) in free_running_s}
         steps = rounded_starts(starts_ns, self.start_steps_ns)
-        return Assumptions(overridden_m, free_running_s, inside_s, suspects, rounded=steps)
+        return Assumptions(overridden_m, free_running_s, suspects, steps)
 
     def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
         """Read the same time range from every stream.

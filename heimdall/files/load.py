@@ -11,6 +11,7 @@ from heimdall.capture import with_time_sigma
 from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
+from heimdall.files.annotations import marked_in
 from heimdall.files.combine import open_as_scene, open_together
 from heimdall.files.notes import Implausible, LeftOut, NotChosen, Reduced, count_notes, unreadable
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
@@ -24,7 +25,6 @@ from heimdall.files.spans import STUB_SHARE
 from heimdall.files.windows import Stretch
 from heimdall.omissions import InputReport
 from heimdall.receivers.assumptions import clock_sigma_m
-from heimdall.receivers.rounding import rounded_positions
 from heimdall.support import option
 from heimdall.support.message import Message
 from heimdall.wire.text import printable
@@ -212,10 +212,13 @@ def _load(
     sources: Sequence[Source], options: ReadOptions, limit_bytes: int | None, *, may_stream: bool = False
 ) -> Loaded:
     source = _chosen(sources, options)
-    if may_stream and (streamed := _streamed(source, options)):
-        loaded = streamed
+    is_chosen = options.window != Window() or options.band_hz
+    marked = None if is_chosen else marked_in(source)
+    to_stream = replace(options, window=Window(marked.start_s, marked.duration_s)) if marked else options
+    if may_stream and (streamed := _streamed(source, to_stream)):
+        loaded = replace(streamed, notes=(*streamed.classified_notes, *(marked.notes if marked else ())))
     elif options.window.is_open and (isinstance(source, Aligned) or not source.windows):
-        loaded = read_best(source, options, limit_bytes)
+        loaded = read_best(source, options, limit_bytes, marked)
     else:
         loaded = source.load(options)
         if limit_bytes is not None:
@@ -236,10 +239,7 @@ def _load(
         notes = [choice, *sources[0].notes, *notes]
     if not (isinstance(capture.samples, StreamedSamples) or any(isinstance(note, Implausible) for note in notes)):
         notes += filter(None, [implausible(capture.samples, capture.datatype, source.title)])
-    assumed = replace(source.assumed, rounded=(*source.assumed.rounded, *rounded_positions(capture.receivers)))
-    if options.window != Window() or options.band_hz or capture.windows:  # The user has chosen what to locate.
-        assumed = replace(assumed, marked_s=())
-    return replace(loaded, capture=capture, notes=tuple(dict.fromkeys(notes)), assumed=assumed or None)
+    return replace(loaded, capture=capture, notes=tuple(dict.fromkeys(notes)), assumed=source.assumed or None)
 
 
 def _streamed(source: Source, options: ReadOptions) -> Loaded | None:

@@ -17,7 +17,7 @@ from heimdall.files.reading import Loaded, ReadOptions, Window, retuned
 from heimdall.files.samples import JoinedSamples, Samples
 from heimdall.files.windows import Stretch
 from heimdall.iq import sample_bytes
-from heimdall.receivers.assumptions import Assumptions, SpanS, overridden_m
+from heimdall.receivers.assumptions import Assumptions, overridden_m
 from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
@@ -29,6 +29,9 @@ _SAME_INSTANT_NS: Final = 1000.0
 """Tolerance for two timestamps to count as equal. Many recorders round times to microseconds."""
 _SAME_RATE: Final = 1e-5
 """Relative tolerance for two measured sample rates to count as equal."""
+
+SpanS = tuple[float, float]
+"""A start and an end, in seconds from the beginning of a recording."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,7 +99,7 @@ class StoredCapture:
     def assumed(self) -> Assumptions:
         """What is assumed in locating this capture."""
         reported = (receiver.geolocation for receiver in self.own_receivers)
-        return Assumptions(overridden_m(zip(self.receivers, reported, strict=False)), marked_s=self.marked_s)
+        return Assumptions(overridden_m(zip(self.receivers, reported, strict=False)))
 
     def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
         """Read a time range of the recording. Without resampling, the samples are exactly those in the file.
@@ -156,7 +159,7 @@ class StoredCapture:
 
     def _select(self, window: Window) -> tuple[int, int, str | None]:
         # A recording whose metadata name sample ranges is sent whole, as a batch job.
-        if self.windows and window == Window():
+        if self.windows and replace(window, ignores_annotations=False) == Window():
             return 0, self.length, None
         frame = sample_bytes(self.samples.datatype) * self.channels
         return window.select(self.length, self.sample_rate, frame, self.title)

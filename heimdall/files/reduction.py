@@ -20,6 +20,7 @@ from numpy.typing import NDArray
 
 from heimdall.capture import Capture, with_time_sigma
 from heimdall.files.alignment import Aligned
+from heimdall.files.annotations import MarkedPart
 from heimdall.files.notes import Reduced
 from heimdall.files.reading import CHOOSE_PART, Loaded, ReadOptions, Window
 from heimdall.files.sources import Source
@@ -112,20 +113,25 @@ class _Survey:
         return float(np.average(self.times_s[part], weights=excess)) - duration_s / 2
 
 
-def read_best(source: Source, options: ReadOptions, limit_bytes: int | None) -> Loaded:
+def read_best(
+    source: Source, options: ReadOptions, limit_bytes: int | None, marked: MarkedPart | None = None
+) -> Loaded:
     """Read a recording from `options.window.start_s` on, reducing it if it exceeds the size limit.
 
     Args:
         options: the read options. Their window must not have a length.
         limit_bytes: maximum size of the samples. If None, they are only truncated, at `options.unpacked_bytes`.
+        marked: the part to read instead, if annotations mark one.
 
     Raises:
         CaptureError: the start is outside the recording, or a file is unreadable.
     """
     rate = options.resample or source.sample_rate
     length = source.length_at(rate)
-    first, _, _ = Window(options.window.start_s, samples=1).select(length, rate, 1, source.title)
+    first, _, _ = Window((marked or options.window).start_s, samples=1).select(length, rate, 1, source.title)
     start_s, left = first / rate, length - first
+    if marked:
+        left = min(left, max(round(marked.duration_s * rate), 1))
     stored = None if isinstance(source, Aligned) or rate != source.sample_rate else source.samples.datatype
     size = CF32_BYTES if stored is None else sample_bytes(stored)
     fitting = max(1, (limit_bytes or options.unpacked_bytes) // (size * source.channels))
@@ -137,7 +143,8 @@ def read_best(source: Source, options: ReadOptions, limit_bytes: int | None) -> 
     if capture.length < math.floor(left * (capture.sample_rate / rate) + 1e-6):
         changes.append(Message(f"locating only {capture.duration_s:.3g} of {left / rate:.3g} s; ", CHOOSE_PART))
     limit = f"{source.title}: reduced to fit into {(limit_bytes or options.unpacked_bytes) / 2**20:.4g} MiB: "
-    notes = (*source.notes_at(rate), *([Reduced(limit, joined("; ", changes))] if changes else []))
+    reduced = [Reduced(limit, joined("; ", changes))] if changes else []
+    notes = (*source.notes_at(rate), *(marked.notes if marked else ()), *reduced)
     return Loaded(source.title, capture, notes, source.ignored, start_s)
 
 

@@ -1,7 +1,7 @@
 """Fixes and their error ellipses as GeoJSON (RFC 7946), for a whole batch at once."""
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from decimal import Decimal
 from functools import lru_cache
 from itertools import repeat
@@ -21,7 +21,10 @@ _ELLIPSE_STYLE: Final = {
     "fill": "#1f78b4",
     "fill-opacity": 0.15,
 }
+_CANDIDATE_STYLE: Final = _ELLIPSE_STYLE | {"stroke": "#e31a1c", "stroke-width": 1, "fill": "#e31a1c"}
 _FIX_STYLE: Final = {"marker-color": "#e31a1c", "marker-size": "small"}
+_CANDIDATE_STEP: Final = 2
+"""A candidate's outline has every second point of a ring. It is small beside the ellipse that covers it."""
 
 
 class FixIdentity(NamedTuple):
@@ -72,6 +75,32 @@ def feature_collections(
         _collection(identity, around[0].centre, of_fix, shapes)
         for identity, around, of_fix in zip(identities, rings, drawn, strict=True)
     ]
+
+
+def with_candidates(collections: Sequence[dict[str, Any]], candidates: Sequence[Sequence[Mapping[str, Any]]]) -> None:
+    """Add the ellipses of each fix's `candidates` to its collection, after its large ellipses and before its point."""
+    listed = [
+        (collection, rank, candidate)
+        for collection, of_fix in zip(collections, candidates, strict=True)
+        for rank, candidate in enumerate(of_fix, 1)
+    ]
+    if not listed:
+        return
+    shapes = outlines([_candidate_ring(candidate["position"], candidate["ellipse"]) for _, _, candidate in listed])
+    for (collection, rank, candidate), (geometry, box) in zip(listed, shapes, strict=True):
+        point = collection["features"][-1]
+        about = {name: value for name, value in point["properties"].items() if name not in _FIX_STYLE}
+        axes = {name: value for name, value in candidate["ellipse"].items() if name != "area_m2"}
+        properties = {**about, "kind": "candidate", "rank": rank, **axes, **_CANDIDATE_STYLE}
+        label = f"{point['id'].removesuffix('/fix')}/candidate-{rank}"
+        feature = {"type": "Feature", "id": label, "bbox": box, "geometry": geometry, "properties": properties}
+        collection["features"].insert(-1, feature)
+        collection["bbox"] = enclosing_box([collection["bbox"], box], point["geometry"]["coordinates"][0])
+
+
+def _candidate_ring(position: Mapping[str, float], ellipse: Mapping[str, float]) -> Ring:
+    axes = ErrorEllipse(*(ellipse[name] for name in ErrorEllipse._fields))
+    return _rings(position["latitude"], position["longitude"], [axes], _CANDIDATE_STEP)[0]
 
 
 def _largest_first(ellipses: Sequence[ErrorEllipse]) -> list[ErrorEllipse]:

@@ -116,3 +116,8 @@ def _surface_m(normal: NDArray[np.float64]) -> NDArray[np.float64]:
     """Return the Earth-centred coordinates of the point on the ellipsoid that has the given normal."""
     prime_vertical_m = SEMI_MAJOR_AXIS_M / np.sqrt(1 - ECCENTRICITY_SQUARED * normal[..., 2:] ** 2)
     return np.asarray(prime_vertical_m * normal * [1, 1, 1 - ECCENTRICITY_SQUARED])
+
+
+def radio_horizon_m(height_m: ArrayLike) -> NDArray[np.float64]:
+    """Return the distance to the horizon from a height. Refraction makes the Earth seem a third larger."""
+    return np.asarray(np.sqrt(2 * 4 / 3 * MEAN_RADIUS_M * np.maximum(height_m, 0)))

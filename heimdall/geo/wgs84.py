@@ -26,7 +26,7 @@ NEAR_LATITUDE_DEG = 70.0
 
 @cache
 def _geod() -> "Geod":
-    from pyproj import Geod  # noqa: PLC0415 - the plain client lacks it, and uses only the closed formulas here
+    from pyproj import Geod  # noqa: PLC0415 - slow to import, and most commands use only the closed formulas here
 
     return Geod(a=SEMI_MAJOR_AXIS_M, f=FLATTENING)
 

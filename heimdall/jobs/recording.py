@@ -8,8 +8,9 @@ from numpy.typing import NDArray
 from pydantic import TypeAdapter
 
 from heimdall.dsp.datatypes import checked, decode
+from heimdall.dsp.misread import why_misread
 from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
-from heimdall.support.job_errors import TooLarge
+from heimdall.support.job_errors import MalformedIq, TooLarge
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.transmitter import Transmitter, Within
@@ -141,6 +142,25 @@ def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, 
     )
 
 
+def require_declared_datatype(recording: JobDataset, index: int) -> None:
+    """Raise `MalformedIq` if a window's bytes evidently have another datatype or byte order than the job declares."""
+    if isinstance(recording.body, bytes):
+        cause = recording.datatype and why_misread(_window(recording, recording.datatype, index), recording.datatype)
+    elif isinstance(part := recording.body[index], StreamedSamples):
+        piece = next(iter(part.part(part.length // 2, part.length).pieces()))
+        cause = why_misread(piece.body, piece.datatype)
+    else:
+        return
+    if cause:
+        raise MalformedIq(cause)
+
+
+def _window(recording: JobDataset, datatype: Datatype, index: int) -> memoryview:
+    assert isinstance(recording.body, bytes)
+    (start, count), frame = recording.ranges[index], datatype.sample_bytes * recording.channels
+    return memoryview(recording.body)[start * frame : (start + count) * frame]
+
+
 def _decode(recording: JobDataset, index: int, level: Level) -> tuple[NDArray[np.complex64], float]:
     """Decode one window, and return its samples (R, N) and the fraction of them at full scale."""
     if recording.arrivals is not None:
@@ -153,10 +173,7 @@ def _decode(recording: JobDataset, index: int, level: Level) -> tuple[NDArray[np
             return checked(_held(part), full_scales_dbm)[0], part.full_scale_fraction()
         return checked(part, full_scales_dbm)
     datatype = recording.datatype or _JSON_DATATYPE
-    start, count = recording.ranges[index]
-    frame = datatype.sample_bytes * recording.channels
-    body = memoryview(recording.body)[start * frame : (start + count) * frame]
-    return decode(body, datatype, recording.channels, full_scales_dbm)
+    return decode(_window(recording, datatype, index), datatype, recording.channels, full_scales_dbm)
 
 
 def _held(samples: StreamedSamples) -> NDArray[np.complex64]:

@@ -6,29 +6,20 @@ impossible delay can therefore still be found.
 """
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import combinations
 from typing import Final, NamedTuple
 
 from heimdall.dsp.arrival.searching.fading import Company
 from heimdall.dsp.arrival.searching.faults import Fault
 from heimdall.geo.sites import separations_m
-from heimdall.locating.signal_warnings import Row
-from heimdall.model.arrival_columns import clock_sigma_ns
-from heimdall.model.contract.timing import Timing
-from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, FAULTS, SIGNAL
-from heimdall.model.propagation import SHORT_WAVE_HZ, PathPrior
+from heimdall.locating.evidence import Evidence
+from heimdall.model.propagation import may_be_sky_wave
 from heimdall.model.stated_arrivals import ECHO_NS, SKY_WAVE_NS, greatest_difference_ns
-from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
-CLOCK_WARNING_FLAGS: Final = {"clock_offset": "inconsistent"}
-"""Maps each warning code to the flag that is set with it."""
 _PEAK_SHARE: Final = 0.5
-"""Largest shift of a correlation peak that noise can cause, as a fraction of the peak's width (1/bandwidth).
-
-A fixed bound is used because the measured timing uncertainties are not stored with cached model outputs.
-"""
+"""Largest shift of a correlation peak that noise can cause, as a fraction of the peak's width (1/bandwidth)."""
 _NS_PER_MS: Final = 1e6
 
 
@@ -40,37 +31,33 @@ class _Conflict(NamedTuple):
     late: str
 
 
-def clock_warnings(
-    row: Row, used: Mapping[int, Receiver], timing: Timing, prior: PathPrior, frequency_hz: float | None
-) -> Iterator[tuple[str, str]]:
-    """Yield a (code, message) warning if times of arrival measured from IQ differ by more than is possible.
+def impossible_delays(evidence: Evidence) -> str | None:
+    """Return the cause and the cure if times of arrival measured from IQ differ by more than is possible.
 
-    Args:
-        row: the measurements for this fix.
-        used: the receivers used in the fix, keyed by their row in the model's tensors.
-        prior: the propagation that the fix assumes.
+    Supplied timestamps are checked before solving instead.
     """
+    measured, job, prior = evidence.measured, evidence.job, evidence.prior
     # The lag of another transmitter or of another correlation peak says nothing about a clock.
-    if FAULTS not in row or row[SIGNAL].item(-1) == Company.SECOND_TRANSMITTER:
-        return
-    unambiguous = {index: used[index] for index in used if not int(row[FAULTS][0, index]) & Fault.AMBIGUOUS}
+    if measured.signal is None or measured.signal.company == Company.SECOND_TRANSMITTER:
+        return None
+    ambiguous = measured.having(Fault.AMBIGUOUS)
+    compared = [index for index, is_used in enumerate(evidence.used) if is_used and index not in ambiguous]
     by_sky = prior.propagation == "sky"
-    conflicts = list(_conflicts(row, unambiguous, timing, SKY_WAVE_NS if by_sky else ECHO_NS))
-    if not conflicts:
-        return
-    may_reflect = not by_sky and not prior.stated and (frequency_hz or 0.0) <= SHORT_WAVE_HZ[1]
-    caveat = ", unless a sky wave explains it" if may_reflect else ""
-    yield "clock_offset", f"{_describe(conflicts)}{caveat}: correct the clock, or measure it with `heimdall calibrate`"
+    low_hz, high_hz = measured.signal.band_hz
+    allowance_ns = (SKY_WAVE_NS if by_sky else ECHO_NS) + _PEAK_SHARE * NANOSECONDS / (high_hz - low_hz)
+    if not (conflicts := list(_conflicts(evidence, compared, allowance_ns))):
+        return None
+    cause = f"{_describe(conflicts)}: correct the clock, or measure it with `heimdall calibrate`"
+    may_reflect = not (by_sky or prior.stated) and may_be_sky_wave(None, job.center_frequency_hz, is_measured=True)
+    return f"{cause}. If a sky wave explains it, set the propagation to `sky`" if may_reflect else cause
 
 
-def _conflicts(row: Row, receivers: Mapping[int, Receiver], timing: Timing, detour_ns: float) -> Iterator[_Conflict]:
-    delays_ns = row[ARRIVALS][ARRIVAL_FIGURES.index("arrival_ns")].tolist()
-    low_hz, high_hz = row[SIGNAL][:2].tolist()
-    noise_ns = _PEAK_SHARE * NANOSECONDS / (high_hz - low_hz)
-    for pair, apart_m in zip(combinations(receivers, 2), separations_m(tuple(receivers.values())), strict=True):
-        early, late = sorted(pair, key=lambda index: delays_ns[index])
-        sigma_ns = math.hypot(*(clock_sigma_ns(receivers[index], timing) for index in pair))
-        possible_ns = greatest_difference_ns(apart_m, sigma_ns, detour_ns) + noise_ns
+def _conflicts(evidence: Evidence, compared: Sequence[int], allowance_ns: float) -> Iterator[_Conflict]:
+    receivers, delays_ns, sigmas_ns = evidence.receivers, evidence.measured.delay_ns, evidence.measured.sigma_ns
+    apart_m = separations_m(tuple(receivers[index] for index in compared))
+    for pair, chord_m in zip(combinations(compared, 2), apart_m, strict=True):
+        early, late = sorted(pair, key=delays_ns.__getitem__)
+        possible_ns = greatest_difference_ns(chord_m, math.hypot(sigmas_ns[early], sigmas_ns[late]), allowance_ns)
         if (excess_ns := delays_ns[late] - delays_ns[early] - possible_ns) > 0:
             yield _Conflict(excess_ns, receivers[early].id, receivers[late].id)
 

@@ -6,7 +6,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.capture import Capture
-from heimdall.jobs.recording import JobDataset, decode_capture
+from heimdall.jobs.recording import JobDataset, decode_capture, require_declared_datatype
 from heimdall.locating.captures import read_job
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import Tensors
@@ -55,6 +55,7 @@ class FeatureExtractor:
 
     def item(self, recording: JobDataset, index: int) -> Item:
         """Decode one window of an admitted dataset. Raise JobError if its samples are not valid."""
+        require_declared_datatype(recording, index)
         return self._plan.item(decode_capture(recording, index, self.contract.level))
 
     def features(self, recording: JobDataset, index: int) -> ItemFeatures:

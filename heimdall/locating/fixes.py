@@ -8,14 +8,15 @@ import numpy as np
 
 from heimdall.jobs.recording import JobDataset
 from heimdall.jobs.records import record
-from heimdall.locating.frequency_range import with_frequency_checked
+from heimdall.locating.evidence import Row
 from heimdall.locating.quality import Assessment, assess
-from heimdall.locating.signal_warnings import Row
+from heimdall.locating.widening import widen
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
 from heimdall.model.receiver_rows import ReceiverRows
 from heimdall.support.job_errors import InferenceFailed, JobError
 from heimdall.wire.job import JobHeaders
+from heimdall.wire.warnings import flags_of
 
 
 @record
@@ -81,7 +82,9 @@ class RawOutput:
 class LocatedSample:
     """The fix for one successfully located recording or batch item.
 
-    The `stale` flag, which marks old captures, is added later, when the result is written.
+    Attributes:
+        estimate: the position with the covariance that is delivered. The assessment has it before any widening.
+        flags: all but `stale`, which marks old captures, and is added when the result is written.
     """
 
     output: RawOutput
@@ -100,31 +103,33 @@ def read_fixes(model: Model, samples: Sequence[tuple[JobSpec, int, RawOutput]]) 
         return []
     outputs = {name: np.array([output.row[name] for _, _, output in samples]) for name in model.contract.outputs}
     estimates = model.read(outputs, [output.rows.origin for _, _, output in samples])
-    places = [
-        (0.0, 0.0) if fault else estimate[:2] for estimate, fault in zip(estimates.items, estimates.faults, strict=True)
+    assessed = [
+        InferenceFailed(fault) if fault else _assessed(model, *sample, estimate)
+        for sample, estimate, fault in zip(samples, estimates.items, estimates.faults, strict=True)
     ]
-    outside = model.admission.outside_area(*np.array(places).T).tolist()
+    valid = [
+        (each, job.confidences[0])
+        for each, (job, _, _) in zip(assessed, samples, strict=True)
+        if isinstance(each, Assessment)
+    ]
+    delivered = widen(valid)
+    outside = model.admission.outside_area(*np.array([fix[:2] for fix in delivered]).reshape(-1, 2).T).tolist()
+    placed = zip(delivered, outside, strict=True)
     return [
-        InferenceFailed(fault) if fault else _assessed(model, job, length, output, estimate, outside=is_outside)
-        for (job, length, output), estimate, fault, is_outside in zip(
-            samples, estimates.items, estimates.faults, outside, strict=True
-        )
+        _located(output, each, *next(placed)) if isinstance(each, Assessment) else each
+        for each, (_, _, output) in zip(assessed, samples, strict=True)
     ]
 
 
-def _assessed(  # noqa: PLR0913
-    model: Model, job: JobSpec, length: int, output: RawOutput, estimate: Estimate, *, outside: bool
-) -> LocatedSample | JobError:
+def _assessed(model: Model, job: JobSpec, length: int, output: RawOutput, estimate: Estimate) -> Assessment | JobError:
     try:
-        assessment = assess(model, job.recording, length, output.rows, output.row, estimate, job.confidences)
+        return assess(model, job.recording, length, output.rows, output.row, estimate, job.confidences)
     except JobError as error:
         return error.detach_traceback()
-    if (range_hz := model.contract.frequency_range_hz) is not None:
-        assessment = with_frequency_checked(assessment, range_hz, job.recording.center_frequency_hz)
-    if assessment.estimate is not None and assessment.estimate is not estimate:
-        estimate = assessment.estimate
-        outside = bool(model.admission.outside_area(*np.array([estimate[:2]]).T)[0])
-    flags = tuple(compress(("few_receivers", "outside_area", "clipped"), (output.rows.few, outside, output.clipped)))
-    if assessment.flags:
-        flags = tuple(dict.fromkeys((*flags, *assessment.flags)))
+
+
+def _located(output: RawOutput, assessment: Assessment, estimate: Estimate, is_outside: bool) -> LocatedSample:  # noqa: FBT001
+    flags = tuple(compress(("few_receivers", "outside_area", "clipped"), (output.rows.few, is_outside, output.clipped)))
+    if assessment.warnings:
+        flags = tuple(dict.fromkeys((*flags, *flags_of(assessment.warnings))))
     return LocatedSample(output, estimate, flags, assessment)

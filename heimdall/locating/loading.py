@@ -1,6 +1,5 @@
 """Load an ONNX file with its contract, and check that it reproduces the contract's golden vectors."""
 
-import logging
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -12,7 +11,7 @@ from pydantic import ValidationError
 
 from heimdall.errors import ModelRejected
 from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, Tolerance, parse_contract
-from heimdall.model.contract.overriding import override_warning
+from heimdall.model.contract.overriding import refuse_override
 from heimdall.model.features import Tensors
 from heimdall.model.files import CONTRACT_NAME, contract_beside, is_json_file
 from heimdall.model.golden import fix_deviation
@@ -20,8 +19,6 @@ from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.support.job_errors import JobError
 from heimdall.wire.validation import explain
-
-logger = logging.getLogger(__name__)
 
 _MAX_REPORTED: Final = 3
 
@@ -42,19 +39,25 @@ def load_model(path: Path, options: SessionOptions, contract_file: Path | None =
     return Model.of(contract, session), text
 
 
+def load_registered(path: Path, options: SessionOptions) -> tuple[Model, bytes]:
+    """Load a registered version's model. A contract beside it was chosen at registration, so it counts as named."""
+    contract_file = path.with_name(CONTRACT_NAME)
+    return load_model(path, options, contract_file if contract_file.is_file() else None)
+
+
 def read_contract(path: Path, session: OnnxSession, file: Path | None = None) -> tuple[ModelContract, bytes]:
     """Return a model file's contract, both parsed and as raw bytes.
 
     It is read from `file` if that is given, or else from where `contract_beside` says.
 
     Raises:
-        ModelRejected: there is no contract, or it is not valid.
+        ModelRejected: there is no contract, it is not valid, or a file that was not named contradicts the embedded one.
     """
     embedded = session.metadata.get(METADATA_KEY, "").encode()
     if file is None:
         file = contract_beside(path, has_embedded=bool(embedded))
-        if file is not None and (warning := override_warning(file, embedded)):
-            logger.warning("%s", warning)
+        if file is not None:
+            refuse_override(file, embedded)
     text = embedded if file is None else file.read_bytes()
     if not text:
         raise ModelRejected(

@@ -1,11 +1,12 @@
 """Warnings about the assumed propagation path, and about transmitter properties that the model ignores."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from heimdall.geo.receiver_geometry import range_sigma_m, unit_vectors
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.jobs.recording import JobDataset
+from heimdall.locating.evidence import Evidence
 from heimdall.model.altitudes import (
     Place,
     ground_altitudes,
@@ -19,20 +20,8 @@ from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
 from heimdall.model.propagation import PathPrior, has_altitude, is_short_wave, stated_propagation
 from heimdall.receivers.assumptions import clock_sigma_m
-from heimdall.wire.geo import Receiver
+from heimdall.wire.warnings import WarningCode
 
-PATH_WARNING_FLAGS: Final = {
-    "sky_wave": "poor_geometry",
-    "several_hops": "poor_geometry",
-    "altitudes_assumed": None,
-    "height_below_receivers": None,
-    "ground_wave_assumed": "unfamiliar",
-    "transmitter_ignored": "unfamiliar",
-}
-"""Maps each warning code to the flag that is set with it.
-
-A warning that correct input can cause sets no flag.
-"""
 _BEYOND_HORIZON_M: Final = 500e3
 """Distance between receivers beyond which both are unlikely to detect the same ground-based transmitter.
 
@@ -40,16 +29,10 @@ The limit does not apply at HF and lower frequencies, which propagate beyond the
 """
 
 
-def path_warnings(
-    model: Model,
-    recording: JobDataset,
-    prior: PathPrior,
-    fix: Estimate,
-    used: Sequence[Receiver],
-) -> Iterator[tuple[str, str]]:
-    """Yield (code, message) warnings about the propagation assumed for a fix. This runs for every fix."""
-    frequency_hz = recording.center_frequency_hz
-    uses_path = model.plan.uses_path
+def path_warnings(evidence: Evidence, fix: Estimate) -> Iterator[tuple[WarningCode, str]]:
+    """Yield the warnings about the propagation assumed for a fix. This runs for every fix."""
+    prior, used, recording = evidence.prior, evidence.in_use, evidence.job
+    frequency_hz, uses_path = recording.center_frequency_hz, evidence.model.plan.uses_path
     if prior.stated and prior.propagation != "sky":
         return
     apart = f"receivers up to {prior.baseline_m / 1e3:,.0f} km apart"
@@ -57,7 +40,7 @@ def path_warnings(
     if uses_path and prior.propagation == "sky":
         why = "as stated" if prior.stated else f"because the frequency is {tuned}, with {apart}"
         yield (
-            "sky_wave",
+            WarningCode.SKY_WAVE,
             (
                 f"assumed a one-hop sky wave to every receiver ({why}), reflected at a height of "
                 f"{prior.height_m / 1e3:.0f} ± {prior.height_sigma_m / 1e3:.0f} km. If that is wrong, state the "
@@ -66,7 +49,7 @@ def path_warnings(
         )
         if far := [receiver.id for receiver, hops in zip(used, hop_counts(fix, prior, used), strict=True) if hops > 1]:
             yield (
-                "several_hops",
+                WarningCode.SEVERAL_HOPS,
                 (
                     f"the path to {', '.join(far)} is long enough for more than one hop; the ellipse is widened for "
                     "that, and nearer receivers would give a better fix"
@@ -75,15 +58,15 @@ def path_warnings(
     elif not prior.stated and is_short_wave(frequency_hz):
         remedy = "set the propagation to `sky`" if uses_path else "use the built-in model"
         yield (
-            "ground_wave_assumed",
+            WarningCode.GROUND_WAVE_ASSUMED,
             (
-                f"assumed a ground wave at {tuned}, with {apart}. If the signal came by sky wave, the transmitter is "
-                f"far outside the ellipse: in that case, {remedy}"
+                f"assumed a ground wave at {tuned}, with {apart}. If it is one, set the propagation to `ground`. If "
+                f"the signal came by sky wave, {remedy}"
             ),
         )
     elif uses_path and not prior.stated and _may_be_short_wave(recording, prior):
         yield (
-            "ground_wave_assumed",
+            WarningCode.GROUND_WAVE_ASSUMED,
             (
                 f"assumed a ground wave, with {apart}. A shortwave signal would come by sky wave instead: state the "
                 "centre frequency or the propagation"
@@ -91,18 +74,19 @@ def path_warnings(
         )
 
 
-def altitude_warnings(
-    prior: PathPrior, fix: Estimate, used: Sequence[Receiver], *, is_inconsistent: bool
-) -> Iterator[tuple[str, str]]:
+def altitude_warnings(evidence: Evidence, fix: Estimate, *, is_inconsistent: bool) -> Iterator[tuple[WarningCode, str]]:
     """Yield a warning if what was assumed about the altitudes or the height can spoil the fix."""
+    if not evidence.model.plan.uses_path:
+        return
+    prior, used = evidence.prior, evidence.heard_by  # A receiver may have been left out because of its altitude.
     known, is_straight = sum(map(has_altitude, used)), prior.propagation == "line_of_sight"
     is_unconfirmed = is_inconsistent or len(used) <= UNAMBIGUOUS_RECEIVERS
     if known == len(used) and is_straight and seems_above_ground(used, prior.height_m):
-        code, check = "height_below_receivers", height_below_receivers
+        code, check = WarningCode.HEIGHT_BELOW_RECEIVERS, height_below_receivers
     elif is_straight and is_unconfirmed and not known and all(receiver.geolocation.is_3d for receiver in used):
-        code, check = "altitudes_assumed", zero_altitudes
+        code, check = WarningCode.ALTITUDES_ASSUMED, zero_altitudes
     elif known < len(used) and (prior.height_m or known) and prior.propagation != "sky":
-        code, check = "altitudes_assumed", missing_altitudes if is_straight else ground_altitudes
+        code, check = WarningCode.ALTITUDES_ASSUMED, missing_altitudes if is_straight else ground_altitudes
     else:
         return
     places = [receiver.geolocation.coordinates[1::-1] for receiver in used]
@@ -118,26 +102,13 @@ def _may_be_short_wave(recording: JobDataset, prior: PathPrior) -> bool:
     return unknown and prior.baseline_m > _BEYOND_HORIZON_M
 
 
-def ignored_statement(model: Model, recording: JobDataset) -> Iterator[tuple[str, str]]:
-    """Yield a (code, message) warning for each transmitter property in the job that the model cannot use."""
-    stated = stated_propagation(recording.transmitter)
-    if stated not in {None, "ground"} and not model.plan.uses_path:
+def ignored_height(model: Model, recording: JobDataset) -> Iterator[tuple[WarningCode, str]]:
+    """Yield a warning if the job states a line of sight or a height, and the model cannot use that."""
+    if stated_propagation(recording.transmitter) == "line_of_sight" and not model.plan.uses_path:
         yield (
-            "transmitter_ignored",
+            WarningCode.TRANSMITTER_IGNORED,
             (
-                f"the job states the propagation {stated}, but this model ignores propagation and height; the "
+                "the job states the propagation line_of_sight, but this model ignores propagation and height; the "
                 "built-in model uses them"
             ),
         )
-    band = recording.transmitter.band_hz if recording.transmitter else None
-    timing = model.contract.timing
-    if band and timing and timing.bands != "auto":
-        low, high = timing.bands[0][0], timing.bands[-1][1]
-        if band[1] <= low or high <= band[0]:
-            yield (
-                "transmitter_ignored",
-                (
-                    f"the job states the band {band[0]:g} to {band[1]:g} Hz, but this model measures only {low:g} to "
-                    f"{high:g} Hz; the built-in model accepts any band"
-                ),
-            )

@@ -1,24 +1,25 @@
 """Build the JSON results, with positions, ellipses and GeoJSON, for a batch of located jobs."""
 
-import math
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, cast
 
-from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, ellipse_members, error_ellipses, principal_axes
-from heimdall.geo.geojson import FixIdentity, feature_collections
+from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
+from heimdall.geo.geojson import FixIdentity, feature_collections, with_candidates
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.jobs.records import record
 from heimdall.locating.confidence import default_confidences
+from heimdall.locating.ellipses import uncertainty_members
 from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
 from heimdall.locating.local_positions import add_local_positions
-from heimdall.locating.members import Members, encode_members
+from heimdall.locating.members import FixMembers, Json, Members, attach_warnings, encode_members, mark_geojson
 from heimdall.locating.receivers import receiver_json
 from heimdall.support.job_errors import JobError
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import JobHeaders
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
+from heimdall.wire.warnings import WarningCode
 
 STEPS: Final = ("queue", "decode", "features", "inference", "geometry")
 """The processing steps whose durations are reported in a result."""
@@ -58,22 +59,15 @@ class _Deferred:
         """Compute the deferred GeoJSON and default confidences, and store them in their fixes."""
         if self.drawings:
             fixes, *arguments = zip(*self.drawings, strict=True)
-            for fix, collection in zip(fixes, feature_collections(*arguments), strict=True):
+            collections = feature_collections(*arguments)
+            with_candidates(collections, [fix.get("candidates", ()) for fix in fixes])
+            for fix, collection in zip(fixes, collections, strict=True):
                 fix["geojson"] = collection
-                if fix["flags"] and fix["flags"][0] != "stale":  # "stale" comes last, and is not about quality.
-                    _copy_warnings_to_geojson(fix)
+                mark_geojson(fix)
         if self.unrated:
             fixes, sigmas_m = zip(*self.unrated, strict=True)
             for fix, confidence in zip(fixes, default_confidences(sigmas_m).tolist(), strict=True):
                 fix["confidence"] = confidence
-
-
-def _copy_warnings_to_geojson(fix: Members) -> None:
-    """Copy a fix's flags and warnings into its GeoJSON features, which are often used without the result."""
-    flags = "; ".join(flag for flag in fix["flags"] if flag != "stale")
-    warnings = "; ".join(warning["detail"] for warning in fix.get("warnings", ()))
-    for feature in fix["geojson"]["features"]:
-        feature["properties"] |= {"flags": flags, "warnings": warnings}
 
 
 def fatal_error(samples: Sequence[LocatedSample | JobError], headers: JobHeaders) -> JobError | None:
@@ -96,7 +90,7 @@ def result_members(jobs: Sequence[LocatedJob], stale_after_s: float) -> list[Mem
         captured = job.spec.capture_time
         age_ms = (now_ns - parse_datetime_ns(captured)) / _NS_PER_MS if captured else None
         result = _about(job, timestamp, age_ms)
-        answers = [{} for _ in job.samples] if job.spec.recording.batch else [result]
+        answers = [Members() for _ in job.samples] if job.spec.recording.batch else [result]
         _write_samples(job, answers, deferred, stale=age_ms is not None and age_ms > stale_after_s * 1000)
         if job.spec.recording.batch:
             result["predictions"] = answers
@@ -117,9 +111,9 @@ def add_timings(members: Members, step_s: Sequence[float], total_s: float) -> No
     if "predictions" in members:
         members["total_time_ms"] = timings["total"]
         members["samples_per_second"] = len(members["predictions"]) / max(timings["total"] / 1000, 1e-9)
-        of_job = {name: members[name] for name in ("model_version", "timestamp")}
         for prediction in members["predictions"]:  # Clients of the Heimdall system read each item like a single result.
-            prediction.update(of_job, inference_time_ms=timings["inference"])
+            prediction["model_version"], prediction["timestamp"] = members["model_version"], members["timestamp"]
+            prediction["inference_time_ms"] = timings["inference"]
     members["inference_time_ms"] = timings["inference"]
     members["timings_ms"] = timings
 
@@ -129,7 +123,7 @@ def sample_at_fault(job: JobSpec, samples: Sequence[LocatedSample | JobError], e
     return next((i for i, sample in enumerate(samples) if sample is error), None) if job.recording.batch else None
 
 
-def problem_members(error: JobError, job: JobIdentity, sample: int | None = None) -> Members:
+def problem_members(error: JobError, job: JobIdentity, sample: int | None = None) -> Json:
     """Build the problem details document for a job that failed as a whole."""
     problem = error.problem(job.job_id)
     problem |= {"session_id": job.session_id, "publisher": job.publisher, "input_digest": job.input_digest}
@@ -159,12 +153,12 @@ def _write_samples(job: LocatedJob, answers: Sequence[Members], deferred: _Defer
     every = 1 if rings <= _WHOLE_RINGS else 2 if rings <= 2 * _WHOLE_RINGS else 4
     for index, (sample, answer) in enumerate(zip(job.samples, answers, strict=True)):
         if isinstance(sample, JobError):
-            answer.update(sample.problem(spec.job_id))
+            answer.update(cast("Members", sample.problem(spec.job_id)))  # A failed item is a `Problem`.
         else:
             latitude, longitude, covariance, _ = sample.estimate
             axes = principal_axes(covariance)
             ellipses = error_ellipses(axes, confidences)
-            answer.update(_fix(spec, sample, axes, ellipses, stale=stale))
+            answer.update(cast("Members", _fix(spec, sample, axes, ellipses, stale=stale)))
             if answer["confidence"] is None:
                 deferred.unrated.append((answer, axes[:2]))
             if spec.headers.answer == "full":
@@ -176,21 +170,12 @@ def _write_samples(job: LocatedJob, answers: Sequence[Members], deferred: _Defer
 
 def _fix(
     job: JobSpec, sample: LocatedSample, axes: PrincipalAxes, ellipses: Sequence[ErrorEllipse], *, stale: bool
-) -> Members:
+) -> FixMembers:
     output, flags, assessment = sample.output, sample.flags, sample.assessment
     latitude, longitude, covariance, confidence = sample.estimate
-    written = list(map(ellipse_members, ellipses))
-    members: Members = {
+    members: FixMembers = {
         "position": {"latitude": latitude, "longitude": longitude},
-        "covariance_m2": covariance,
-        "uncertainty": {
-            "sigma_x": math.sqrt(covariance[0][0]),
-            "sigma_y": math.sqrt(covariance[1][1]),
-            "theta": axes.theta_deg,
-            "confidence_interval": ellipses[0].confidence,
-        },
-        "ellipse": written[0],
-        "ellipses": written,
+        **uncertainty_members(covariance, axes, ellipses),
         "confidence": confidence,
         "geojson": _NO_FEATURES,
         "receivers_used": _receivers(job.recording.receivers, output.rows.used),
@@ -199,18 +184,16 @@ def _fix(
         "quality": None,
         "cache_hit": output.cache_hit,
     }
-    if assessment.warnings:
-        members["warnings"] = assessment.warnings
-    if assessment.members:
-        members.update(assessment.members)
-    for detail in job.headers.warnings:  # No flag is raised: the fix is as good as without the header.
-        members["warnings"] = [*members.get("warnings", ()), {"code": "header_ignored", "detail": detail}]
+    members.update(assessment.members)
+    attach_warnings(members, assessment.warnings, with_flags=False)
+    if job.headers.warnings:
+        attach_warnings(members, {WarningCode.HEADER_IGNORED: "; ".join(job.headers.warnings)})
     if job.headers.frame is not None:
         add_local_positions(members, LocalFrame(*job.headers.frame))
     return members
 
 
-def _receivers(named: tuple[Receiver, ...], channels: tuple[int, ...]) -> list[Members]:
+def _receivers(named: tuple[Receiver, ...], channels: tuple[int, ...]) -> list[Json]:
     """Return the `receivers_used` entries for the given channels. Unnamed receivers get their channel number."""
     if named:
         return [receiver_json(named[channel]) for channel in channels]

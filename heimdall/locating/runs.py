@@ -170,6 +170,7 @@ class Run:
         started = time.perf_counter()
         try:
             self.model.plan.fill(self.tensors, items[0][0], *[item for _, item in items])
+            items = [(row, self._without_outlier(row, item)) for row, item in items]
         except Exception as error:
             if len(items) == 1:
                 self._fail(self.samples[items[0][0]], error)
@@ -182,6 +183,13 @@ class Run:
             sample = self.samples[row]
             sample.times.features += took
             self.decoded[sample] = item.rows, item.capture.clipped
+
+    def _without_outlier(self, row: int, item: Item) -> Item:
+        """Fill the row again if one receiver alone puts the item far outside the training data."""
+        if (mended := self.model.plan.without_outlier(self.tensors, row, item)) is None:
+            return item
+        self.model.plan.fill(self.tensors, row, mended)
+        return mended
 
     def _fail(self, sample: Sample, error: Exception) -> None:
         self.errors[sample] = error.detach_traceback() if isinstance(error, JobError) else error

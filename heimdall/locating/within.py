@@ -8,15 +8,12 @@ import numpy as np
 
 from heimdall.geo.wgs84 import distance_m, wgs84_to_enu
 from heimdall.jobs.recording import JobDataset
-from heimdall.locating.members import Members
+from heimdall.locating.members import Json
 from heimdall.model.outputs import Estimate
-from heimdall.model.receiver_rows import centre_of
+from heimdall.model.receiver_rows import ReceiverRows, centre_of
+from heimdall.wire.warnings import WarningCode
 
-WITHIN_WARNING_FLAGS: Final = {"within_ignored": "unfamiliar", "outside_within": "inconsistent"}
-"""Maps each warning code to the flag that is set with it."""
-UNUSED: Final = (
-    "the job states a search area (`within`), but this model ignores it; the built-in model of this release uses it"
-)
+UNUSED: Final = "the job states a search area (`within`), but this model ignores it; the built-in model uses it"
 _OUTSIDE_SIGMAS: Final = 2.33
 """Number of standard deviations by which a fix must lie outside the job's search area to cause a warning.
 
@@ -32,11 +29,11 @@ class Circle(NamedTuple):
     radius_m: float
 
     @classmethod
-    def of(cls, job: JobDataset) -> Self | None:
+    def of(cls, job: JobDataset, rows: ReceiverRows) -> Self | None:
         """Return the job's circular search area, or None if it has none. The job must list its receivers."""
-        return None if job.within is None else cls(*centre_of(job.within, job.receivers), job.within.radius_m)
+        return None if job.within is None else cls(*centre_of(job.within, job.receivers, rows), job.within.radius_m)
 
-    def member(self) -> Members:
+    def member(self) -> Json:
         """Return the circle as the JSON value of a result's `within` field."""
         centre = {"type": "Point", "coordinates": (self.longitude_deg, self.latitude_deg)}
         return {"radius_m": self.radius_m, "centre": centre}
@@ -45,7 +42,7 @@ class Circle(NamedTuple):
         """Return the distance by which a fix lies outside the circle. It is negative inside."""
         return distance_m(*fix[:2], *self[:2]) - self.radius_m
 
-    def warnings(self, fix: Estimate) -> Iterator[tuple[str, str]]:
+    def warnings(self, fix: Estimate) -> Iterator[tuple[WarningCode, str]]:
         """Yield a (code, message) warning if the fix lies significantly outside the circle."""
         if (beyond_m := self.beyond_m(fix)) <= 0:
             return
@@ -53,7 +50,7 @@ class Circle(NamedTuple):
         sigma_m = math.sqrt(inwards @ np.array(fix.covariance_m2) @ inwards / (inwards @ inwards))
         if beyond_m > _OUTSIDE_SIGMAS * sigma_m:
             yield (
-                "outside_within",
+                WarningCode.OUTSIDE_WITHIN,
                 (
                     f"the fix lies {beyond_m:,.1f} m outside the search area (`within`, radius {self.radius_m:,.10g} "
                     "m), and is biased towards it: check the area's centre, or increase its radius"

@@ -1,6 +1,6 @@
 """Check that a job's metadata suits a model, and that a fix lies in the area where the model is valid."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
@@ -17,12 +17,19 @@ from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import ReceiverIdsInput
 from heimdall.model.contract.receivers import Slots
+from heimdall.model.misplaced import swapped_receivers
 from heimdall.model.receiver_rows import slot_rows
-from heimdall.support.job_errors import MalformedMetadata, NeedsIq, ReceiverMismatch, SampleRateMismatch, TooFewSamples
+from heimdall.model.requirements import frequency_faults, rate_faults, receiver_at, receiver_faults
+from heimdall.support.job_errors import (
+    JobError,
+    MalformedMetadata,
+    NeedsIq,
+    ReceiverMismatch,
+    TooFewSamples,
+)
 from heimdall.wire.geo import Receiver
 from heimdall.wire.problems import ProblemError
 
-RATE_TOLERANCE: Final = 1e-3
 SLOT_TOLERANCE_M: Final = 200.0
 AREA_TOLERANCE_M: Final = 500_000.0
 _MAX_APPROVED: Final = 256
@@ -39,14 +46,12 @@ class Admission:
 
     def __init__(self, contract: ModelContract) -> None:
         self._contract = contract
-        self._needs_center_frequency = contract.needs_center_frequency
         self._timing = contract.timing if contract.needs_arrivals else None
         self._needs_iq_for = contract.needs_iq_for
-        self._needs_positions = contract.needs_positions
         self._required = lru_cache(maxsize=_MAX_APPROVED)(self._required_samples)
         self._area = Area(contract.area)
         self._rows = slot_rows(contract)
-        self._check_named = lru_cache(maxsize=_MAX_APPROVED)(self._check_each)
+        self._faults_of_named = lru_cache(maxsize=_MAX_APPROVED)(self._faults_of_each)
         """Cached validation of a whole set of receivers. Most jobs from a network use the same set."""
         self._check_one = lru_cache(maxsize=_MAX_APPROVED)(self._check_receiver)
         """Cached validation of a single receiver, for networks where the set differs between transmissions."""
@@ -55,42 +60,25 @@ class Admission:
         """Raise an error if the job's metadata shows that the model cannot accept it.
 
         Raises:
-            SampleRateMismatch, TooFewSamples, MalformedMetadata, ReceiverMismatch: the message says what would be
-                right.
+            SampleRateMismatch, TooFewSamples, MalformedMetadata, ReceiverMismatch: the first fault decides the class.
+                The message names all of them, and says what would be right.
             NeedsIq: the job has times of arrival, which are not enough for the model.
         """
-        if recording.arrivals is None:
-            self._check_rate(recording.sample_rate)
-            self._check_samples(recording)
+        contract, with_iq = self._contract, recording.arrivals is None
+        if with_iq:
+            faults = [*rate_faults(contract, recording.sample_rate)] or [*self._sample_faults(recording)]
         else:
             self._check_arrivals()
-        self._check_frequency(recording)
-        self._check_receivers(recording)
+            faults = []
+        faults += frequency_faults(contract, is_stated=recording.center_frequency_hz is not None)
+        faults += self._receiver_faults(recording, with_iq=with_iq)
+        if faults:
+            first, *others = faults
+            raise type(first)(first.detail, first.errors).joined(others)  # A cached error must not get a traceback.
 
     def outside_area(self, latitude_deg: NDArray[np.float64], longitude_deg: NDArray[np.float64]) -> NDArray[np.bool_]:
         """Return a boolean array that is true for each fix outside the model's valid area."""
         return self._area.outside(latitude_deg, longitude_deg)
-
-    def _check_rate(self, rate: float | None) -> None:
-        wanted = self._contract.sample_rate
-        if rate is None and wanted is None:
-            raise MalformedMetadata(
-                "sample_rate is missing: this model has no default sample rate, so the job must state one"
-            )
-        self._check_timing(rate)
-        if rate is None or wanted is None or abs(rate - wanted) <= RATE_TOLERANCE * wanted:
-            return
-        detail = f"the model needs a sample rate of {wanted:g} Hz (within 0.1 %), but the job has {rate:g} Hz"
-        raise SampleRateMismatch(
-            detail, [ProblemError(detail=detail, pointer="global/core:sample_rate", expected=wanted)]
-        )
-
-    def _check_timing(self, rate: float | None) -> None:
-        """Check that times of arrival can be measured at this sample rate, if the model accepts any rate."""
-        timing = self._contract.timing
-        refused = None if rate is None or timing is None else timing.refuse_rate(rate)
-        if refused and self._contract.sample_rate is None:
-            raise SampleRateMismatch(refused, [ProblemError(detail=refused, pointer="global/core:sample_rate")])
 
     def _check_arrivals(self) -> None:
         if self._needs_iq_for or self._timing is None:
@@ -100,51 +88,39 @@ class Admission:
                 "locate --local` does"
             )
 
-    def _required_samples(self, rate: float, *job: Any) -> int:
-        timed = required_samples(self._timing, rate, *job) if self._timing else 0
+    def _required_samples(self, rate: float, receivers: tuple[Receiver, ...] = (), *job: Any) -> int:
+        swapped = swapped_receivers(receivers)
+        placed = [receiver for at, receiver in enumerate(receivers) if at not in swapped]
+        timed = required_samples(self._timing, rate, placed, *job) if self._timing else 0
         return max(timed, self._contract.samples_at(rate))
 
-    def _check_samples(self, recording: JobDataset) -> None:
+    def _sample_faults(self, recording: JobDataset) -> Iterator[JobError]:
         rate, transmitter = recording.sample_rate or self._contract.sample_rate, recording.transmitter
         assert rate is not None, "checked before"
         if self._timing is None:
             wanted = self._required(rate)
+        elif transmitter and transmitter.band_hz and (refused := self._timing.refuse_band(transmitter.band_hz, rate)):
+            yield MalformedMetadata(
+                f"transmitter/band_hz must be given as offsets from the centre frequency, but {refused}"
+            )
+            return
         else:
-            if transmitter and transmitter.band_hz and (refused := self._timing.refuse_band(transmitter.band_hz, rate)):
-                raise MalformedMetadata(
-                    f"transmitter/band_hz must be given as offsets from the centre frequency, but {refused}"
-                )
             wanted = self._required(rate, recording.receivers, recording.center_frequency_hz, transmitter)
         for index, (_, count) in enumerate(recording.ranges):
             if count < wanted:
                 which = f"window {index}" if recording.batch else "the recording"
                 detail = f"{which} has {count} samples per receiver; the model needs at least {wanted}"
-                raise TooFewSamples(detail, [ProblemError(detail=detail, expected=wanted)])
+                yield TooFewSamples(detail, [ProblemError(detail=detail, expected=wanted)])
+                return
 
-    def _check_frequency(self, recording: JobDataset) -> None:
-        if recording.center_frequency_hz is None and self._needs_center_frequency:
-            raise MalformedMetadata("the model needs the centre frequency: state core:frequency (or center_frequency)")
-
-    def _check_receivers(self, recording: JobDataset) -> None:
+    def _receiver_faults(self, recording: JobDataset, *, with_iq: bool) -> Sequence[JobError]:
         minimum = self._contract.receivers.min_present
-        if recording.channels < minimum:
-            is_json_iq = recording.datatype is None and recording.arrivals is None
-            example = f". Send IQ and a position for each receiver, as in {self._example()}" if is_json_iq else ""
-            raise ReceiverMismatch(
-                f"the model needs at least {minimum} receivers, but the job has {recording.channels}{example}"
-            )
-        if not recording.receivers:
-            if self._needs_positions:
-                raise ReceiverMismatch(
-                    "the model needs the receivers' positions: list them in heimdall:receivers (in a JSON job, "
-                    "`receivers`)"
-                )
-            if self._contract.level == "dbm":
-                raise ReceiverMismatch(
-                    "the model uses absolute power levels: list the receivers in heimdall:receivers (in a JSON job, "
-                    "`receivers`), each with full_scale_dbm"
-                )
-        self._check_named(recording.receivers, with_iq=recording.arrivals is None)
+        if recording.channels >= minimum:
+            return self._faults_of_named(recording.receivers, with_iq=with_iq)
+        detail = f"the model needs at least {minimum} receivers, but the job has {recording.channels}"
+        if recording.datatype is None and with_iq:
+            return [ReceiverMismatch(f"{detail}. Send IQ and a position for each receiver, as in {self._example()}")]
+        return [ReceiverMismatch(detail), *self._faults_of_named(recording.receivers, with_iq=with_iq)]
 
     def _example(self) -> str:
         """Return the outline of a JSON job that the model accepts, for error messages."""
@@ -161,15 +137,18 @@ class Admission:
             f'"receivers": [{{{", ".join(fields)}}}, …]}}'
         )
 
-    def _check_each(self, receivers: tuple[Receiver, ...], *, with_iq: bool) -> None:
+    def _faults_of_each(self, receivers: tuple[Receiver, ...], *, with_iq: bool) -> Sequence[JobError]:
+        lacks = [*receiver_faults(self._contract, [*map(vars, receivers)], with_iq=with_iq)]
+        swapped = swapped_receivers(receivers)  # It is left out later, or the job is refused for it.
         for index, receiver in enumerate(receivers):
             try:
-                self._check_one(receiver, with_iq)
+                if index not in swapped:
+                    self._check_one(receiver)
             except ReceiverMismatch as error:
-                where = f"{'heimdall:' if with_iq else ''}receivers[{index}] ({receiver.id})"
-                raise ReceiverMismatch(f"{where} {error}") from None
+                return [ReceiverMismatch(f"{receiver_at(index, receiver.id, with_iq=with_iq)} {error}"), *lacks]
+        return lacks
 
-    def _check_receiver(self, receiver: Receiver, with_iq: bool) -> None:  # noqa: FBT001 - quicker to cache
+    def _check_receiver(self, receiver: Receiver) -> None:
         place = receiver.geolocation
         if not self._area.within(place.latitude, place.longitude, AREA_TOLERANCE_M):
             far = self._area.metres_to(place.latitude, place.longitude)
@@ -179,21 +158,10 @@ class Admission:
             )
         if self._rows:
             self._check_slot(receiver)
-        timing = self._contract.timing
-        if timing is not None and timing.time_sigma_ns is None and receiver.time_sigma_ns is None:
-            raise ReceiverMismatch(
-                "states no time_sigma_ns, the standard deviation of its clock error, which this model needs. Set it "
-                "for each receiver, or for all with `heimdall locate --time-sigma 100ns`. Typical values are 100 ns "
-                "for SDRs and ADS-B receivers on GNSS, 3 µs for LoRa gateways, and 0.2 ns for UWB anchors"
-            )
         for bound in self._contract.inputs.values():
             known = bound.known if isinstance(bound, ReceiverIdsInput) else None
             if known is not None and receiver.id not in known:
                 raise ReceiverMismatch(f"is not known to the model, which knows {_some(known)}")
-        if with_iq and self._contract.level == "dbm" and receiver.full_scale_dbm is None:
-            raise ReceiverMismatch(
-                "states no full_scale_dbm, which the model needs because it uses absolute power levels"
-            )
 
     def _check_slot(self, receiver: Receiver) -> None:
         row = self._rows.get(receiver.id)

@@ -14,7 +14,7 @@ from heimdall.geo.wgs84 import flat_distance_m
 from heimdall.model.propagation import has_altitude
 from heimdall.wire.geo import Receiver
 
-_HIGH_GROUND_M: Final = 500.0
+HIGH_GROUND_M: Final = 500.0
 """Altitude that is plausible for receivers about which nothing is known. Many inland towns lie this high."""
 _MAST_M: Final = 50.0
 """Height above the ground at which the lowest receiver of a network may well be mounted."""
@@ -40,7 +40,7 @@ def missing_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m
     given_m = [receiver.geolocation.altitude_m for receiver in receivers if receiver.geolocation.is_3d]
     if len(given_m) == len(receivers):
         return None
-    likely_m = median(given_m) if given_m else min(transmitter.height_m, _HIGH_GROUND_M)
+    likely_m = median(given_m) if given_m else min(transmitter.height_m, HIGH_GROUND_M)
     assumed_m = [transmitter.height_m - receiver.geolocation.altitude_m for receiver in receivers]
     possible_m = [
         rise_m if receiver.geolocation.is_3d else rise_m - likely_m
@@ -59,7 +59,7 @@ def missing_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m
 def zero_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
     """Return a warning if it would spoil a line-of-sight fix that all receivers' altitudes of 0 are placeholders."""
     assumed_m = [transmitter.height_m] * len(receivers)
-    possible_m = [max(transmitter.height_m - _HIGH_GROUND_M, 0.0)] * len(receivers)
+    possible_m = [max(transmitter.height_m - HIGH_GROUND_M, 0.0)] * len(receivers)
     if not is_harmful(receivers, transmitter, assumed_m, possible_m, sigma_m):
         return None
     return (

@@ -23,7 +23,7 @@ from heimdall.dsp.streamed import StreamedSamples
 from heimdall.geo.paths import SPEED_OF_LIGHT_M_S
 from heimdall.geo.receiver_geometry import longest_baseline_m
 from heimdall.model.contract.timing import Timing
-from heimdall.model.propagation import stated_propagation
+from heimdall.model.propagation import may_be_sky_wave, stated_propagation
 from heimdall.support.job_errors import NonFiniteIq
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import Signal
@@ -41,8 +41,6 @@ _ECHO_S: Final = 30e-6
 """Margin of the lag search for multipath and for the receivers' heights."""
 ECHO_BASELINES: Final = 3.0
 """Largest plausible detour in a small network, in longest baselines. A longer path has met too many walls."""
-_SKY_WAVE_BELOW_HZ: Final = 30e6
-"""The upper edge of the HF band, below which sky-wave propagation is possible."""
 _SKY_WAVE_S: Final = 2e-3
 """Margin of the lag search for sky waves: the extra delay of a reflection at a height of 300 km."""
 _TOGETHER_SAMPLES: Final = 1 << 19
@@ -242,11 +240,9 @@ def _max_lag_s(
     """Return the largest time difference of arrival to search for, after known clock errors are removed."""
     if timing.max_lag_s != "auto":
         return timing.max_lag_s
-    propagation = transmitter.propagation if transmitter else None
-    may_reflect = propagation is None and (not center_frequency_hz or center_frequency_hz < _SKY_WAVE_BELOW_HZ)
     clocks_ns = sorted(receiver.time_sigma_ns or timing.time_sigma_ns or 0.0 for receiver in receivers)[-2:]
     crossing_s = _crossing_s(receivers)
-    sky_s = min(_SKY_WAVE_S, crossing_s) if may_reflect or propagation == "sky" else 0.0
+    sky_s = min(_SKY_WAVE_S, crossing_s) if may_be_sky_wave(transmitter, center_frequency_hz, is_measured=True) else 0.0
     return crossing_s + _CLOCK_SIGMAS * math.hypot(*clocks_ns) / _NS + _ECHO_S + sky_s
 
 

@@ -26,16 +26,24 @@ from heimdall.model.contract.inputs import (
     ReceiverMaskInput,
     ReceiverPositionsInput,
 )
+from heimdall.model.familiarity import Familiarity, is_far_outside
 from heimdall.model.lengths import length_warnings
-from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, Measures
+from heimdall.model.measurements import (
+    pack_arrivals,
+    pack_heard,
+    pack_signal,
+    pack_unfamiliarity,
+    packed_shapes,
+    unfamiliarity_in,
+)
+from heimdall.model.misplaced import swapped_receivers
 from heimdall.model.receiver_columns import GroupArrivals, ReceiverColumns
 from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows, RowAssigner, dead_channels
-from heimdall.model.stated_arrivals import STATED_DELAY
-from heimdall.support.job_errors import NonFiniteIq
+from heimdall.support.job_errors import MalformedIq, NoCommonSignal, NonFiniteIq, ReceiverMismatch
 
 Tensors = dict[str, NDArray[np.generic]]
 
-FEATURES_VERSION: Final = 7
+FEATURES_VERSION: Final = 8
 """Version of the feature computation, on which cached outputs and golden vectors depend.
 
 Increment it whenever the same contract and input start to give different features.
@@ -43,6 +51,9 @@ Increment it whenever the same contract and input start to give different featur
 
 _CANONICAL: Final = ("batch", "receiver", "mel", "frame", "iq", "sample", "column")
 _IQ_COMPONENTS: Final = 2
+_ALL_ZERO: Final = "all samples are zero, or constant: check the receivers, and the program that fills the job"
+_DEAD: Final = "its samples are constant, without any signal or noise: check the receiver"
+_OUTLIER: Final = "its signal is far outside the training data, while the others' are not: check its gain and antenna"
 
 
 class FeaturePlan:
@@ -59,9 +70,9 @@ class FeaturePlan:
         self.uses_within = contract.needs_within
         self.assigner = RowAssigner(contract)
         """Assigns a job's receivers to rows of the input tensors."""
-        # Other contracts already find the receivers without a signal, by its time of arrival or its SNR.
-        self._looks_for_dead = not contract.needs_arrivals and not contract.needs_signals
-        self._measures = Measures(contract)
+        self._measured_shapes = packed_shapes(contract)
+        self._familiar = next((check for check in contract.checks if check.statistics), None)
+        self._familiarity = self._familiar and self._familiar.statistics and Familiarity(self._familiar.statistics)
         self._columns = ReceiverColumns(contract)
         self._log_mels = {n: LogMel(i.spec) for n, i in contract.inputs.items() if isinstance(i, LogMelInput)}
         self._layout = lru_cache(maxsize=64)(self._layout_of)
@@ -77,21 +88,62 @@ class FeaturePlan:
 
     @property
     def measures(self) -> tuple[str, ...]:
-        """Names of the auxiliary tensors, which feed the quality checks and the result instead of the graph."""
-        return self._measures.names
+        """Names of the tensors of measurements, which feed the checks and the result instead of the graph."""
+        return tuple(self._measured_shapes)
 
-    def item(self, capture: IqCapture, *, keep_dead: bool = False) -> Item:
-        """Assign a capture's receivers to tensor rows, measuring their SNR first if the contract requires it.
+    def item(self, capture: IqCapture, *, as_it_is: bool = False) -> Item:
+        """Assign a capture's receivers to tensor rows, without those that are evidently faulty, unless `as_it_is`.
 
-        A named receiver whose samples are constant is left out if the contract can do without it, unless `keep_dead`.
+        Raises:
+            MalformedIq: all samples are zero.
+            ReceiverMismatch: a receiver's coordinates are swapped, and too few others remain.
+        """
+        if as_it_is:
+            return self._item(capture, {})
+        spare = len(capture.receivers) - self._contract.receivers.min_present
+        swapped = swapped_receivers(capture.receivers)
+        if len(swapped) > max(spare, 0):
+            raise ReceiverMismatch("; ".join(f"{capture.receivers[at].id}: {why}" for at, why in swapped.items()))
+        if self.uses_arrivals and _is_all_constant(capture.samples):
+            raise NoCommonSignal(_ALL_ZERO)  # A squelched channel is just quiet, so a stream of them must go on.
+        # The other contracts find the receivers without a signal later, by its time of arrival or its SNR.
+        if capture.samples.size and not self.uses_arrivals and (dead := dead_channels(capture.samples)):
+            if len(dead) == len(capture.samples) and not capture.samples[:, 0].any():
+                raise MalformedIq(_ALL_ZERO)
+            if not self._contract.needs_signals and len(left_out := dict.fromkeys(dead, _DEAD) | swapped) <= spare:
+                return self._item(capture, left_out, tuple(swapped))
+        return self._item(capture, swapped, tuple(swapped))
+
+    def without_outlier(self, tensors: Tensors, index: int, item: Item) -> Item | None:
+        """Return the item without the one receiver that puts it far outside the training data, if it can spare that.
+
+        The item's row of the tensors is then emptied, and must be filled again.
+        """
+        if self._familiar is None or self.uses_arrivals:
+            return None
+        found = unfamiliarity_in({name: tensors[name][index] for name in self._measured_shapes})
+        if found is None or found.outlier is None or not is_far_outside(self._familiar, found.score):
+            return None
+        channels, receivers = item.rows.occupied[1].tolist(), item.capture.receivers
+        can_spare = receivers and len(channels) > self._contract.receivers.min_present
+        if not can_spare or is_far_outside(self._familiar, found.without_outlier):
+            return None
+        for name, empty in self.allocate(1, item.capture.samples.shape[1]).items():
+            tensors[name][index] = empty[0]
+        reasons, outlier = dict(item.rows.ignored), channels[found.outlier]
+        left_out = {at: reasons[each.id] for at, each in enumerate(receivers) if at not in channels}
+        return self._item(item.capture, left_out | {outlier: _OUTLIER}, (outlier,))
+
+    def _item(self, capture: IqCapture, left_out: Mapping[int, str], faulty: tuple[int, ...] = ()) -> Item:
+        """Assign the rows, measuring the receivers' SNR first if the contract requires it.
+
+        Args:
+            left_out: the channels to do without, each with the reason.
+            faulty: those of them that the fix should warn of.
         """
         if capture.arrivals is not None:
-            return Item(capture, self.assigner.assign_arrivals(capture.receivers, capture.arrivals.delay_ns))
-        spare = len(capture.receivers) - self._contract.receivers.min_present
-        dead = dead_channels(capture.samples) if spare > 0 and self._looks_for_dead and not keep_dead else ()
-        if 0 < len(dead) <= spare:
-            powers = partial(mean_power, capture.samples)
-            return Item(capture, self.assigner.assign_without(capture.receivers, dead, powers))
+            assigned = self.assigner.assign_arrivals(capture.receivers, capture.arrivals.delay_ns, left_out)
+            return Item(capture, assigned.blaming(capture.receivers, faulty))
         measured: dict[str, ReceiverFeatures] = {}
 
         def silent(channels: Sequence[int]) -> tuple[int, ...]:
@@ -100,9 +152,10 @@ class FeaturePlan:
             assert limit is not None, "the contract has one where it asks for signals"
             return tuple(channel for channel in channels if not found.snr_db[channel] > limit)
 
-        n_channels = len(capture.samples)
-        assigned = self.assigner.assign(capture.receivers, n_channels, lambda: mean_power(capture.samples), silent)
-        return Item(capture, assigned, measured["all"].of(assigned.occupied[1]) if measured else None)
+        powers = partial(mean_power, capture.samples)
+        assigned = self.assigner.assign(capture.receivers, len(capture.samples), powers, silent, left_out)
+        features = measured["all"].of(assigned.occupied[1]) if measured else None
+        return Item(capture, assigned.blaming(capture.receivers, faulty), features)
 
     def _shape_key(self, n_samples: int) -> tuple[int, ...]:
         """Return the number of frames of each spectrogram input."""
@@ -112,7 +165,7 @@ class FeaturePlan:
         """Allocate an inference batch's tensors in canonical axis order, filled as if all receivers were absent."""
         layout = self._layout(n_samples)
         tensors = {name: np.full((n_items, *shape), value, dtype) for name, shape, value, dtype in layout}
-        return tensors | self._measures.allocate(n_items)
+        return tensors | {name: np.full((n_items, *shape), np.nan) for name, shape in self._measured_shapes.items()}
 
     def _item_bytes(self, n_samples: int) -> int:
         return sum(math.prod(shape) * np.dtype(dtype).itemsize for _, shape, _, dtype in self._layout(n_samples))
@@ -133,13 +186,23 @@ class FeaturePlan:
                 _repeat(target, group.rows)
             if target.dtype.kind == "f" and not np.isfinite(target).all():
                 raise NonFiniteIq(f"the features of input {name} overflow: samples lie far beyond full scale (±1)")
-        if timed is None or timed.measured is not None:
-            self._measures.fill(tensors, first, group, timed.measured if timed else None)
+        if self._measured_shapes:
+            self._measure(tensors, first, group, timed)
+
+    def _measure(self, tensors: Tensors, first: int, group: ItemGroup, timed: GroupArrivals | None) -> None:
+        """Write the measurements of a group of items, from the batch index `first`."""
+        filled = slice(first, first + len(group.items))
+        if timed is None:
+            pack_heard(tensors, filled, group.rows, heard=True)
         else:
-            # A job of timestamps has only these two measurements.
-            filled = slice(first, first + len(items))
-            tensors[HEARD][filled, group.rows] = timed.columns["arrival_heard"]
-            tensors[ARRIVALS][filled, ARRIVAL_FIGURES.index("arrival_ns"), group.rows] = timed.columns[STATED_DELAY]
+            pack_arrivals(tensors, filled, group.rows, timed.columns)
+            for index, found in enumerate(timed.measured, first):
+                pack_signal(tensors, index, group.rows, found)
+        for index, (item, samples) in enumerate(zip(group.items, group.samples, strict=True), first):
+            if item.rows.silent:
+                pack_heard(tensors, index, group.silent_rows(item), heard=False)
+            if self._familiar and self._familiarity:
+                pack_unfamiliarity(tensors, index, self._familiarity.of_samples(samples, self._familiar))
 
     def feed(self, tensors: Tensors) -> Tensors:
         """Return the graph's inputs in the graph's axis order."""
@@ -237,3 +300,10 @@ def _identities(
     known = [bound.table.get(item.capture.receivers[channel].id, bound.unknown) for channel in channels]
     assert None not in known, "admission refuses an unknown id"
     return np.array(known, dtype=np.int64)
+
+
+def _is_all_constant(samples: object) -> bool:
+    """Return whether samples in memory never change. The first receiver's first two decide nearly every job."""
+    if not isinstance(samples, np.ndarray) or samples.shape[1] <= 1 or samples[0, 0] != samples[0, 1]:
+        return False
+    return len(dead_channels(samples)) == len(samples)

@@ -6,27 +6,27 @@ from typing import Final
 
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import IQ_COLUMNS, IqInput, LogMelInput
+from heimdall.wire.warnings import WarningCode, Warnings
 
-LENGTH_WARNING_FLAGS: Final = {"input_padded": None, "samples_unused": None}
-"""They set no flag, because a model may have been trained on padded or cropped recordings."""
 _TOLERATED_SHARE: Final = 0.5
 """Share of an input that may be padding, and of a job that may be unused. Recordings rarely fit a model exactly."""
 
 
-def length_warnings(contract: ModelContract, n_samples: int) -> dict[str, str]:
+def length_warnings(contract: ModelContract, n_samples: int) -> Warnings:
     """Return the warnings, by code, for a recording with this number of samples per receiver."""
     filled = dict(_filled_shares(contract, n_samples))
     if not filled:
         return {}
-    warnings, job = {}, f"the job has {n_samples:,} samples per receiver"
+    warnings: Warnings = {}
+    job = f"the job has {n_samples:,} samples per receiver"
     emptiest = min(filled, key=filled.__getitem__)
     if (padding := 1 - filled[emptiest]) > _TOLERATED_SHARE:
-        warnings["input_padded"] = (
+        warnings[WarningCode.INPUT_PADDED] = (
             f"{job}, so {100 * padding:.3g} % of the model's input `{emptiest}` is padding: send a longer recording"
         )
     measures_all = contract.needs_arrivals or not IQ_COLUMNS.isdisjoint(contract.column_names)
     if (unused := 1 - 1 / filled[emptiest]) > _TOLERATED_SHARE and not measures_all:
-        warnings["samples_unused"] = (
+        warnings[WarningCode.SAMPLES_UNUSED] = (
             f"{job}, of which {100 * unused:.3g} % do not fit into the model's input `{emptiest}`, and are unused: "
             "send only the part with the transmission"
         )

@@ -13,7 +13,7 @@ from shapely.errors import ShapelyError
 
 from heimdall.errors import ModelRejected
 from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import JobDataset, decode_capture
+from heimdall.jobs.recording import JobDataset, decode_capture, require_declared_datatype
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import Golden, ModelContract
 from heimdall.model.features import FeaturePlan, Tensors
@@ -49,18 +49,20 @@ class Model:
         """
         return cls(contract, session, *rules_of(contract))
 
-    def item(self, recording: JobDataset, index: int = 0, *, keep_dead: bool = False) -> Item:
+    def item(self, recording: JobDataset, index: int = 0, *, as_it_is: bool = False) -> Item:
         """Decode one window of a recording, and assign its receivers to tensor rows.
 
         Args:
-            keep_dead: give the model even the receivers whose samples are constant.
+            as_it_is: give the model even samples that are evidently misread, and receivers that are evidently faulty.
 
         Raises:
             JobError: its samples are not valid, or the model does not accept its receivers.
         """
+        if not as_it_is:
+            require_declared_datatype(recording, index)
         may_stream = recording.is_streamed and self._only_times(recording.channels)
         capture = decode_capture(recording, index, self.contract.level, may_stream=may_stream)
-        return self.plan.item(capture, keep_dead=keep_dead)
+        return self.plan.item(capture, as_it_is=as_it_is)
 
     def _only_times(self, channels: int) -> bool:
         """Return whether the IQ is needed only to measure times of arrival, so that it can be streamed."""
@@ -130,7 +132,7 @@ class Model:
             return self.session.run(names, feed), feed, None
         recording = golden_recording(golden)
         self.admission.check(recording)
-        item = self.item(recording, keep_dead=True)  # Registered vectors expect the outputs for all their channels.
+        item = self.item(recording, as_it_is=True)  # A vector tests the graph, also on a job that would be refused.
         feed = self.plan.feed(self.features(item))
         outputs = self.session.run(names, feed)
         return {name: values[0] for name, values in outputs.items()}, feed, item

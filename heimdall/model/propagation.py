@@ -99,6 +99,18 @@ def is_short_wave(frequency_hz: float | None) -> bool:
     return frequency_hz is not None and SHORT_WAVE_HZ[0] <= frequency_hz <= SHORT_WAVE_HZ[1]
 
 
+def may_be_sky_wave(transmitter: Transmitter | None, frequency_hz: float | None, *, is_measured: bool) -> bool:
+    """Return whether a delay may include a detour by the ionosphere, which reflects all frequencies up to HF.
+
+    Args:
+        is_measured: whether the delays come from IQ. Then an unknown frequency may be that low. Devices that report
+            timestamps work at much higher ones.
+    """
+    if transmitter and transmitter.propagation:
+        return transmitter.propagation == "sky"
+    return 0 < frequency_hz <= SHORT_WAVE_HZ[1] if frequency_hz else is_measured
+
+
 def stated_propagation(transmitter: Transmitter | None) -> Propagation | None:
     """Return the specified propagation mode, `line_of_sight` if only a height is given, or else None."""
     if transmitter is None:

@@ -2,45 +2,34 @@
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from itertools import chain
 from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.dsp.arrival.searching.faults import Fault
-from heimdall.dsp.channel_layout import FRAMES, is_one_stream, is_ramp
 from heimdall.dsp.receiver_features import ReceiverFeatures, receiver_features
-from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.geo.wgs84 import wgs84_to_enu
 from heimdall.jobs.recording import IqCapture
 from heimdall.model.arrival_columns import ArrivalMeasurement, Columns, TimingJob, measure_arrivals
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import Column
+from heimdall.model.layout import with_layout_checked
 from heimdall.model.propagation import path_prior
 from heimdall.model.receiver_rows import Item, ItemGroup, centre_of
 from heimdall.model.stated_arrivals import stated_columns
-from heimdall.wire.time import NANOSECONDS
 
 _DB_PER_KILO: Final = 30.0
-
-
-class ItemArrivals(NamedTuple):
-    """A transmission's times of arrival as model inputs, with measurement details if they came from IQ samples."""
-
-    columns: Columns
-    measurement: ArrivalMeasurement | None
 
 
 class GroupArrivals(NamedTuple):
     """The time-of-arrival columns (batch, receiver) of a group of items, and the measurement of each item.
 
-    `measured` is None if the jobs supplied their times of arrival.
+    `measured` is empty if the jobs supplied their times of arrival.
     """
 
     columns: Columns
-    measured: list[ItemArrivals] | None
+    measured: Sequence[ArrivalMeasurement] = ()
 
 
 class ReceiverColumns:
@@ -67,7 +56,7 @@ class ReceiverColumns:
         assert timing is not None, "the contract has it where a column needs it"
         captures = [item.capture for item in group.items]
         if captures[0].arrivals is not None:
-            return GroupArrivals(stated_columns(group.items, channels, timing), None)
+            return GroupArrivals(stated_columns(group.items, channels, timing))
         jobs = [
             TimingJob(
                 iq if capture.streamed is None else capture.streamed.rows(channels),
@@ -80,13 +69,13 @@ class ReceiverColumns:
             for capture, iq in zip(captures, group.samples, strict=True)
         ]
         measured = [
-            _with_layout_checked(measurement, capture, channels, job.sample_rate_hz)
+            with_layout_checked(measurement, capture, channels, job, timing)
             for measurement, capture, job in zip(measure_arrivals(jobs, timing), captures, jobs, strict=True)
         ]
         columns = {
             name: np.array([measurement.columns[name] for measurement in measured]) for name in measured[0].columns
         }
-        return GroupArrivals(columns, [ItemArrivals(measurement.columns, measurement) for measurement in measured])
+        return GroupArrivals(columns, measured)
 
     def compute(self, name: str, group: ItemGroup, timed: Columns) -> NDArray[np.float64]:
         """Compute an input's columns for the items of a group, (B, R, columns).
@@ -155,37 +144,12 @@ class ReceiverColumns:
         return rate
 
 
-def _with_layout_checked(
-    measurement: ArrivalMeasurement, capture: IqCapture, channels: Sequence[int], rate_hz: float
-) -> ArrivalMeasurement:
-    """Add `Fault.BACK_TO_BACK` if the delays and the samples both show that the channels are parts of one stream."""
-    columns = measurement.columns
-    # The clock errors that the job states have been subtracted, but the ramp is in the samples.
-    lags = {
-        channel: (lag_ns + (capture.receivers[channel].time_error_ns or 0.0)) * rate_hz / NANOSECONDS
-        for channel, lag_ns, is_heard in zip(
-            channels, columns["arrival_ns"].tolist(), columns["arrival_heard"].tolist(), strict=True
-        )
-        if is_heard
-    }
-    if len(lags) < UNAMBIGUOUS_RECEIVERS or not is_ramp(list(lags.values()), list(lags), len(capture.receivers)):
-        return measurement
-    first = round(measurement.signal.start_s * rate_hz)
-    end = first + min(round(measurement.signal.duration_s * rate_hz), FRAMES)
-    if not is_one_stream(
-        capture.samples[:, first:end] if capture.streamed is None else capture.streamed.read(first, end)
-    ):
-        return measurement
-    faults = {row: measurement.faults.get(row, Fault(0)) | Fault.BACK_TO_BACK for row in range(len(channels))}
-    return replace(measurement, faults=faults)
-
-
 def _within_columns(items: Sequence[Item]) -> Columns:
     """Return the (batch, 1) feature columns that describe each job's search area, with zeros if it has none."""
     values = np.zeros((3, len(items), 1))
     for index, item in enumerate(items):
         if (within := item.capture.within) and (origin := item.rows.origin):
-            latitude, longitude = centre_of(within, item.capture.receivers)
+            latitude, longitude = centre_of(within, item.capture.receivers, item.rows)
             values[:, index, 0] = latitude - origin[0], (longitude - origin[1] + 180.0) % 360.0 - 180.0, within.radius_m
     return dict(zip(("within_delta_lat", "within_delta_lon", "within_radius_m"), values, strict=True))
 

@@ -1,9 +1,10 @@
 """Assign a job's receivers to rows of the input tensors, and group jobs with the same assignment."""
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache, partial
-from typing import Final, NamedTuple
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,7 +21,7 @@ Silent = Callable[[Sequence[int]], tuple[int, ...]]
 """A callback that takes channel indices and returns the ones without a signal."""
 TOGETHER_IQ: Final = 1 << 17
 """Number of complex samples whose features are computed at once: 1 MiB."""
-_DEAD: Final = "its samples are constant, without any signal or noise: check the receiver"
+_NOBODY: Final[Mapping[int, str]] = MappingProxyType({})
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,14 +32,33 @@ class ReceiverRows:
         channels: the channel index in each row, or -1 for an empty row.
         ignored: the (id, reason) of each unused receiver.
         origin: (latitude, longitude) in degrees of the origin for relative positions, or None if they are absolute.
-        silent: the channels without a signal. They keep their row if the contract distinguishes them. Otherwise they
-            are the dead ones, and have none.
+        silent: the channels without a signal, which keep their rows. Only some contracts distinguish them.
+        faulty: those of `ignored` that the fix warns of.
     """
 
     channels: tuple[int, ...]
     ignored: tuple[tuple[str, str], ...]
     origin: tuple[float, float] | None
     silent: tuple[int, ...] = ()
+    faulty: tuple[tuple[str, str], ...] = ()
+
+    @classmethod
+    def from_json(cls, fields: Mapping[str, Any]) -> "ReceiverRows":
+        """Rebuild an assignment from its JSON form, in which every tuple is a list."""
+        ignored, faulty = (tuple((name, reason) for name, reason in fields[key]) for key in ("ignored", "faulty"))
+        origin = fields["origin"] and tuple(fields["origin"])
+        return cls(tuple(fields["channels"]), ignored, origin, tuple(fields["silent"]), faulty)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fields that `from_json` takes."""
+        return {name: getattr(self, name) for name in self.__match_args__}
+
+    def blaming(self, receivers: Sequence[Receiver], channels: Sequence[int]) -> "ReceiverRows":
+        """Return the assignment with these ignored channels marked as faulty."""
+        if not channels:
+            return self
+        names = {receivers[channel].id for channel in channels}
+        return replace(self, faulty=tuple(entry for entry in self.ignored if entry[0] in names))
 
     @property
     def occupied(self) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
@@ -68,7 +88,9 @@ class RowAssigner:
         self._contract = contract
         self._needs_signals = contract.needs_signals
         self._rows = slot_rows(contract)
-        self._assign_all = lru_cache(maxsize=256)(partial(self._assign, powers=_never_needed, silent=None))
+        self._assign_all = lru_cache(maxsize=256)(
+            partial(self._assign, powers=_never_needed, silent=None, left_out=_NOBODY)
+        )
         """Cached assignment of receivers to tensor rows, for jobs in which no receiver has to be dropped.
 
         All jobs from a fixed receiver network share one cache entry.
@@ -80,6 +102,7 @@ class RowAssigner:
         n_channels: int,
         powers: Callable[[], NDArray[np.float64]],
         silent: Silent | None = None,
+        left_out: Mapping[int, str] = _NOBODY,
     ) -> ReceiverRows:
         """Assign each channel to a row.
 
@@ -87,33 +110,26 @@ class RowAssigner:
             receivers: one per channel, or empty if the job names none.
             powers: returns the mean power per channel; called only if there are more channels than rows.
             silent: returns the channels without a signal; called only if the contract depends on it.
+            left_out: the channels that get no row, each with the reason.
         """
-        if self._needs_signals or n_channels > self._contract.capacity:
-            return self._assign(receivers, n_channels, powers, silent)
+        if self._needs_signals or n_channels > self._contract.capacity or left_out:
+            return self._assign(receivers, n_channels, powers, silent, left_out)
         return self._assign_all(receivers, n_channels)
 
-    def assign_arrivals(self, receivers: tuple[Receiver, ...], delays_ns: Sequence[float]) -> ReceiverRows:
+    def assign_arrivals(
+        self, receivers: tuple[Receiver, ...], delays_ns: Sequence[float], left_out: Mapping[int, str] = _NOBODY
+    ) -> ReceiverRows:
         """Assign rows for a job with times of arrival. If there are too many, keep those with a good geometry."""
         capacity = self._contract.capacity
-        if self._rows or len(receivers) <= capacity:
-            return self._assign_all(receivers, len(receivers))
-        true_ns = [
-            delay - (receiver.time_error_ns or 0.0) for receiver, delay in zip(receivers, delays_ns, strict=True)
-        ]
-        kept = well_placed([receiver.geolocation for receiver in receivers], true_ns, capacity)
-        reason = f"the model takes {capacity} receivers: those with a good geometry were kept"
-        ignored = tuple((receiver.id, reason) for channel, receiver in enumerate(receivers) if channel not in kept)
-        return ReceiverRows(tuple(kept), ignored, self._origin(receivers, kept, ()))
-
-    def assign_without(
-        self, receivers: tuple[Receiver, ...], dead: tuple[int, ...], powers: Callable[[], NDArray[np.float64]]
-    ) -> ReceiverRows:
-        """Assign rows as if the job did not have the `dead` channels, and report those as ignored."""
-        alive = [channel for channel in range(len(receivers)) if channel not in dead]
-        rows = self.assign(tuple(receivers[channel] for channel in alive), len(alive), lambda: powers()[alive])
-        channels = tuple(alive[index] if index >= 0 else -1 for index in rows.channels)
-        ignored = tuple((receivers[channel].id, _DEAD) for channel in dead)
-        return ReceiverRows(channels, ignored + rows.ignored, rows.origin, dead)
+        if not self._rows and len(receivers) - len(left_out) > capacity:
+            usable = [channel for channel in range(len(receivers)) if channel not in left_out]
+            true_ns = [delays_ns[channel] - (receivers[channel].time_error_ns or 0.0) for channel in usable]
+            kept = well_placed([receivers[channel].geolocation for channel in usable], true_ns, capacity)
+            reason = f"the model takes {capacity} receivers: those with a good geometry were kept"
+            left_out = {**left_out, **{channel: reason for at, channel in enumerate(usable) if at not in kept}}
+        if left_out:
+            return self._assign(receivers, len(receivers), _never_needed, None, left_out)
+        return self._assign_all(receivers, len(receivers))
 
     def _assign(
         self,
@@ -121,31 +137,19 @@ class RowAssigner:
         n_channels: int,
         powers: Callable[[], NDArray[np.float64]],
         silent: Silent | None,
+        left_out: Mapping[int, str],
     ) -> ReceiverRows:
-        capacity = self._contract.capacity
-        if self._rows:
-            channels = [-1] * capacity
-            for channel, receiver in enumerate(receivers):
-                channels[self._rows[receiver.id]] = channel
-            return self._with_signals(channels, (), receivers, range(n_channels), silent)
-        kept = list(range(n_channels))
-        ignored: tuple[tuple[str, str], ...] = ()
-        if n_channels > capacity:
-            kept = sorted(np.argsort(-powers(), kind="stable")[:capacity].tolist())
-            dropped = sorted(set(range(n_channels)) - set(kept))
-            reason = f"the model takes {capacity} receivers: the strongest were kept"
-            ignored = tuple((receivers[c].id if receivers else f"channel {c}", reason) for c in dropped)
-        return self._with_signals(kept + [-1] * (capacity - len(kept)), ignored, receivers, kept, silent)
-
-    def restore(
-        self, receivers: tuple[Receiver, ...], n_channels: int, channels: Sequence[int], silent: tuple[int, ...] = ()
-    ) -> ReceiverRows:
-        """Rebuild the row assignment of an identical earlier job from its channel list, without reading samples."""
-        kept = set(channels)
-        powers = np.array([1.0 if channel in kept else 0.0 for channel in range(n_channels)])
-        if silent and not self._needs_signals:
-            return self.assign_without(receivers, silent, lambda: powers)
-        return self.assign(receivers, n_channels, lambda: powers, lambda _: silent)
+        capacity, reasons = self._contract.capacity, dict(left_out)
+        kept = [channel for channel in range(n_channels) if channel not in left_out]
+        if not self._rows and len(kept) > capacity:
+            by_power = [kept[at] for at in np.argsort(-powers()[kept], kind="stable")]
+            kept, weakest = sorted(by_power[:capacity]), sorted(by_power[capacity:])
+            reasons |= dict.fromkeys(weakest, f"the model takes {capacity} receivers: the strongest were kept")
+        channels = [-1] * capacity
+        for row, channel in enumerate(kept):
+            channels[self._rows[receivers[channel].id] if self._rows else row] = channel
+        ignored = tuple((receivers[c].id if receivers else f"channel {c}", reason) for c, reason in reasons.items())
+        return self._with_signals(channels, ignored, receivers, kept, silent)
 
     def _with_signals(
         self,
@@ -191,10 +195,12 @@ def slot_rows(contract: ModelContract) -> dict[str, int]:
     return {slot.id: row for row, slot in enumerate(receivers.slots)} if isinstance(receivers, Slots) else {}
 
 
-def centre_of(within: Within, receivers: Sequence[Receiver]) -> tuple[float, float]:
+def centre_of(within: Within, receivers: Sequence[Receiver], rows: ReceiverRows) -> tuple[float, float]:
     """Return the (latitude, longitude) of a search area's centre, which defaults to the receivers' centroid."""
-    centre = within.centre
-    return (centre.latitude, centre.longitude) if centre else centroid([receiver.geolocation for receiver in receivers])
+    if centre := within.centre:
+        return centre.latitude, centre.longitude
+    faulty = dict(rows.faulty)
+    return centroid([receiver.geolocation for receiver in receivers if receiver.id not in faulty])
 
 
 def _never_needed() -> NDArray[np.float64]:

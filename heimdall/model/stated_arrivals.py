@@ -14,7 +14,7 @@ from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, separations_m, shared_site
 from heimdall.jobs.recording import IqCapture
 from heimdall.model.arrival_columns import ECHO_BASELINES, Columns, clock_sigma_ns
 from heimdall.model.contract.timing import Timing
-from heimdall.model.propagation import SHORT_WAVE_HZ
+from heimdall.model.propagation import may_be_sky_wave
 from heimdall.model.receiver_rows import Item
 
 _NAMES: Final = ("arrival_ns", "arrival_sigma_ns", "time_sigma_ns", "arrival_heard")
@@ -81,9 +81,7 @@ def _left_out(
     capture: IqCapture, delay_ns: Sequence[float], sigma_ns: Sequence[float], apart_m: Sequence[float]
 ) -> set[int]:
     """Return the indices of the timestamps that neither multipath nor a sky wave can explain."""
-    propagation = capture.transmitter.propagation if capture.transmitter else None
-    may_reflect = propagation is None and 0 < (capture.center_frequency_hz or 0) <= SHORT_WAVE_HZ[1]
-    if may_reflect or propagation == "sky":
+    if may_be_sky_wave(capture.transmitter, capture.center_frequency_hz, is_measured=False):
         return _impossible(delay_ns, sigma_ns, apart_m, SKY_WAVE_NS)
     if (echo_ns := ECHO_BASELINES * max(apart_m) * _NS_PER_M) < ECHO_NS:
         suspects = _impossible(delay_ns, sigma_ns, apart_m, echo_ns)

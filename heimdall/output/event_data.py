@@ -23,7 +23,7 @@ from heimdall.output.wording import (
 from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import Coordinates, Ellipse, Fix, JobFields, LocalizationResult, SecondPosition
+from heimdall.wire.result import Candidate, Coordinates, Ellipse, Fix, JobFields, LocalizationResult, SecondPosition
 from heimdall.wire.time import format_datetime_ns
 
 Located = LocalizationResult | SampleResult
@@ -54,8 +54,10 @@ def receivers_of(fix: Fix) -> Receivers:
     return {(name, (place.latitude, place.longitude)): heard for name, place, heard in known}
 
 
-def largest_ellipse(fix: Fix | SecondPosition) -> Ellipse:
+def largest_ellipse(fix: Fix | SecondPosition | Candidate) -> Ellipse:
     """Return the ellipse with the highest confidence level."""
+    if isinstance(fix, Candidate):
+        return fix.ellipse
     return max(fix.ellipses, key=lambda ellipse: ellipse.confidence)
 
 

@@ -65,6 +65,10 @@ def details(fix: Fix, start_s: float = 0.0) -> list[tuple[str, str]]:
     if second := fix.second_position:
         largest = max(second.ellipses, key=lambda ellipse: ellipse.confidence)
         rows.append(("also fits", f"{format_place(fix, second.position)}, {format_ellipse(largest)}"))
+    if fix.candidates:
+        count = len(fix.candidates)
+        covered = f"; the widened ellipse covers {count} candidate positions" if count > 1 else ""
+        rows.append(("without the doubt", f"{format_ellipse(fix.candidates[0].ellipse)}{covered}"))
     if signal := fix.signal:
         low, high = signal.band_hz
         source = _BAND_SOURCES.get(signal.source, signal.source)

@@ -1,10 +1,10 @@
 """Notice receivers' positions and start times that look rounded, and decide whether that matters to a fix.
 
-A round value may be exact, as on a grid, so it does not widen the ellipse. It gives a warning that a fix can refute.
+A round value may be exact, as on a grid. So it widens the ellipse only if too few receivers agree to refute it.
 """
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
@@ -20,6 +20,7 @@ from heimdall.geo.wgs84 import degree_lengths_m
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.text import abridged
 from heimdall.wire.time import NANOSECONDS
+from heimdall.wire.warnings import WarningCode
 
 STEPS_PER_SIGMA: Final = math.sqrt(12)
 """Ratio of a quantisation step to the standard deviation of its uniformly distributed error."""
@@ -43,8 +44,8 @@ _PASSING_SIGMAS: Final = 2.6
 _UNNOTICED: Final = 0.25
 """Largest probability that rounding passes the consistency test, for a pass to count as its refutation."""
 _WORDS: Final = {
-    "position_rounded": ("coordinates", "with more digits"),
-    "start_rounded": ("start times", "to the nanosecond"),
+    WarningCode.POSITION_ROUNDED: ("coordinates", "with more digits"),
+    WarningCode.START_ROUNDED: ("start times", "to the nanosecond"),
 }
 
 
@@ -57,16 +58,22 @@ class Rounded:
         sigmas_m: the standard deviation of the range error that the rounding would cause, by receiver id.
     """
 
-    code: str
+    code: WarningCode
     sigmas_m: Mapping[str, float] = field(hash=False)
 
-    def warning(self, heard: Collection[str], sigma_m: float, *, is_inconsistent: bool) -> str | None:
+    def warning(
+        self, heard: Collection[str], left_out: Collection[str], sigma_m: float, *, is_inconsistent: bool
+    ) -> str | None:
         """Return a warning if the rounding can have moved a fix beyond its ellipse.
 
         Args:
-            heard: the receivers of the fix.
+            heard: the receivers that detect the signal.
+            left_out: the receivers that the fix does not rest on.
             sigma_m: the standard deviation of a range, according to the ellipse.
         """
+        blamed = set(left_out).intersection(heard)
+        if blamed and blamed.isdisjoint(self.sigmas_m):  # Others are to blame, so the rest still test the rounding.
+            heard, is_inconsistent = [name for name in heard if name not in blamed], False
         names = [name for name in heard if name in self.sigmas_m]
         if not names:
             return None
@@ -78,7 +85,7 @@ class Rounded:
         values, precisely = _WORDS[self.code]
         return (
             f"the {values} of {abridged(names)} look rounded. If they are, that causes range errors of about "
-            f"{in_metres(rounding_m)} m, which the ellipse does not include: give them {precisely}"
+            f"{in_metres(rounding_m)} m: give them {precisely}"
         )
 
 
@@ -87,11 +94,24 @@ def in_metres(length_m: float) -> str:
     return f"{length_m:,.0f}" if length_m >= 1 else f"{length_m:.1g}"
 
 
-def rounded_positions(receivers: Iterable[Receiver]) -> tuple[Rounded, ...]:
+def rounded_positions(receivers: Sequence[Receiver]) -> Rounded | None:
     """Return the rounding of geographic positions, if it can matter beside the receivers' clock sigmas."""
-    receivers = list(receivers)
+    # This runs for every job, whose set of receivers may be new, although each of them is known.
+    if not any(_is_harmful(each, _largest_step_m(*each.geolocation.coordinates[:2])) for each in receivers):
+        return None
     steps_m = position_steps_m(frozenset(receiver.geolocation for receiver in receivers))
-    return _harmful("position_rounded", [(receiver, steps_m.get(receiver.geolocation, 0.0)) for receiver in receivers])
+    return _harmful(WarningCode.POSITION_ROUNDED, [(each, steps_m.get(each.geolocation, 0.0)) for each in receivers])
+
+
+@lru_cache(maxsize=4096)
+def _largest_step_m(longitude: float, latitude: float) -> float:
+    """Return the largest step that one position may be rounded to, whether or not chance explains that."""
+    if is_local(latitude, longitude):
+        return 0.0
+    degrees = _as_typed(Point(coordinates=(longitude, latitude)))
+    digits = [_last_digit(frozenset({value})) for value in degrees]
+    fitting = _DIVISORS[_fit(degrees, _DIVISORS, min(*digits, _COARSEST_DEG)) & (_DIVISORS * _COARSEST_DEG >= 1)]
+    return max(*digits, 1 / float(fitting[0])) * max(degree_lengths_m(latitude))
 
 
 def start_steps_ns(starts_ns: Mapping[str, Collection[int]], rates_hz: Collection[float]) -> dict[str, float]:
@@ -114,24 +134,24 @@ def start_steps_ns(starts_ns: Mapping[str, Collection[int]], rates_hz: Collectio
     return {name: NANOSECONDS * step_s for name, step_s in steps_s.items() if step_s > tick_s}
 
 
-def rounded_starts(starts_ns: Mapping[Receiver, int], steps_ns: Mapping[str, float]) -> tuple[Rounded, ...]:
+def rounded_starts(starts_ns: Mapping[Receiver, int], steps_ns: Mapping[str, float]) -> Rounded | None:
     """Return the rounding of one job's start times, if it can matter.
 
     Recordings that start at the same fraction of a second were triggered, and not rounded.
     """
     if len({start_ns % NANOSECONDS for start_ns in starts_ns.values()}) <= 1:
-        return ()
+        return None
     steps_m = [(receiver, steps_ns.get(receiver.id, 0.0) * METRES_PER_NS) for receiver in starts_ns]
-    return _harmful("start_rounded", steps_m)
+    return _harmful(WarningCode.START_ROUNDED, steps_m)
 
 
-def _harmful(code: str, steps_m: Iterable[tuple[Receiver, float]]) -> tuple[Rounded, ...]:
-    sigmas_m = {
-        receiver.id: step_m / STEPS_PER_SIGMA
-        for receiver, step_m in steps_m
-        if step_m / STEPS_PER_SIGMA > HARMFUL_SIGMAS * (receiver.time_sigma_ns or _FINEST_SIGMA_NS) * METRES_PER_NS
-    }
-    return (Rounded(code, sigmas_m),) if sigmas_m else ()
+def _harmful(code: WarningCode, steps_m: Iterable[tuple[Receiver, float]]) -> Rounded | None:
+    sigmas_m = {receiver.id: step_m / STEPS_PER_SIGMA for receiver, step_m in steps_m if _is_harmful(receiver, step_m)}
+    return Rounded(code, sigmas_m) if sigmas_m else None
+
+
+def _is_harmful(receiver: Receiver, step_m: float) -> bool:
+    return step_m / STEPS_PER_SIGMA > HARMFUL_SIGMAS * (receiver.time_sigma_ns or _FINEST_SIGMA_NS) * METRES_PER_NS
 
 
 @lru_cache(maxsize=1024)

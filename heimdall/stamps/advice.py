@@ -32,14 +32,15 @@ def advice_on(contradiction: Contradiction, *, by_option: bool) -> str:
         ) + _CHECKS.format(clocks=_CORRECTED if contradiction.is_calibrated else _UNCORRECTED)
     sigma = duration(contradiction.time_sigma_ns, 2)
     size = f"{ratio:.1f} times too small" if ratio > 1 else f"{1 / ratio:.1f} times too large"
+    outcome = ", so the ellipses are widened" if ratio > 1 else ", and so are the ellipses"
     typed = sigma.replace(" ", "").replace("µ", "u")
     remedy = f"give --time-sigma {typed}" if by_option else "correct the receivers' time_sigma_ns"
     if ratio > 1:  # With few transmissions or receivers, these errors can look like scatter.
         remedy += ", unless a position, a clock or the height is wrong"
     lead = "even without the steady error, " if contradiction.is_remainder else ""
     return (
-        f"{lead}the ellipses are {size}: in {count} transmissions with redundant receivers, the timestamps scatter by "
-        f"about {sigma}; {remedy}"
+        f"{lead}the sigma is {size}{outcome}: in {count} transmissions with redundant receivers, the timestamps "
+        f"scatter by about {sigma}; {remedy}"
     )
 
 

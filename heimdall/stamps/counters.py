@@ -126,7 +126,7 @@ class Counter:
     period: Decimal | None
 
     @classmethod
-    def of(cls, column: str, tick_rate_hz: float | None, period: str | None, per_metre: int = 1) -> Self:
+    def of(cls, column: str, tick_rate_hz: float | None, period: str | None, per_metre: float = 1) -> Self:
         """Build the counter for a column from the options `--tick-rate` and `--counter-period`.
 
         Raises:
@@ -149,7 +149,7 @@ class Counter:
                         f"{column}: omit the option",
                     )
                 )
-            unit_ns: Exact = _METRE_NS / per_metre if unit == "m" else _UNITS_NS[unit]
+            unit_ns: Exact = _METRE_NS / Decimal(per_metre) if unit == "m" else _UNITS_NS[unit]
         elif tick_rate_hz is not None and 1 <= tick_rate_hz <= NANOSECONDS**2:
             unit_ns = NANOSECONDS / Decimal(str(tick_rate_hz))
         else:

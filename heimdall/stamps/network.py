@@ -10,9 +10,7 @@ from heimdall.calibration.clocks import Calibration
 from heimdall.calibration.lapses import calibrated_arrivals
 from heimdall.errors import CaptureError
 from heimdall.geo.sites import centroid
-from heimdall.receivers.assumptions import Assumptions
 from heimdall.receivers.listed import clock_of, frame_of, names_of
-from heimdall.receivers.rounding import rounded_positions
 from heimdall.stamps.receptions import Reception
 from heimdall.text.tables import with_plain_spaces
 from heimdall.transmission import LocalArrivals
@@ -49,9 +47,6 @@ class Network:
             receiver.id: _fields(receiver.with_time_sigma(time_sigma_ns)) for receiver in receivers
         }
         """Maps each receiver id to the fields that are copied into all of that receiver's arrivals."""
-        rounded = rounded_positions(receiver.with_time_sigma(time_sigma_ns) for receiver in receivers)
-        self.assumed = Assumptions(rounded=rounded) or None
-        """What is assumed about the receivers, in all of their jobs."""
         spellings = {(plain_name(name), receiver.id) for receiver in receivers for name in names_of(receiver)}
         counts = Counter(name for name, _ in spellings)
         self._by_spelling = {name: self.by_id[receiver_id] for name, receiver_id in spellings if counts[name] == 1}

@@ -15,6 +15,7 @@ from heimdall.stamps.resolution import duration
 from heimdall.wire.job import MAX_SIGMA_NS
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.text import printable
+from heimdall.wire.warnings import WarningCode, Warnings
 
 MOST_PAIRS: Final = 64 * 64
 """Maximum number of rows per transmission: the full matrix of pairs for the largest allowed number of receivers."""
@@ -34,7 +35,7 @@ class Remarks:
 
     ignored: list[IgnoredReceiver] = field(default_factory=list)
     unused_pairs: list[str] = field(default_factory=list)
-    doubts: dict[str, str] = field(default_factory=dict)
+    doubts: Warnings = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,13 +110,13 @@ class PairReader:
         remarks.unused_pairs += outliers
         if fitted.disputed:
             pair, error = max(fitted.disputed.items(), key=lambda item: abs(item[1]))
-            remarks.doubts["pairs_disagree"] = (
+            remarks.doubts[WarningCode.PAIRS_DISAGREE] = (
                 f"{self.columns.where(pair.line)}: the time differences around a closed loop of receivers add up to "
                 f"{self._duration(error)} instead of 0, so the ellipse is widened: check their signs and sigmas"
             )
         elif outliers:
             more = f", as were {len(outliers) - 1} more" if len(outliers) > 1 else ""
-            remarks.doubts["pairs_disagree"] = f"{outliers[0]}, and was left out{more}"
+            remarks.doubts[WarningCode.PAIRS_DISAGREE] = f"{outliers[0]}, and was left out{more}"
 
     def _duration(self, error: float) -> str:
         return duration(abs(error) * self.unit_ns)

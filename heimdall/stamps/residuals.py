@@ -129,6 +129,18 @@ def are_consistent(squares: Floats, degrees: Floats) -> NDArray[np.bool_]:
     return squares < _chi_square_quantile(degrees, _NORMAL_99)
 
 
+def birge_factor(fix: Mapping[str, Any]) -> float:
+    """Return the factor by which the model has scaled a fix's covariance: its reduced χ², if it is inconsistent."""
+    used = {receiver["id"] for receiver in fix["receivers_used"]}
+    squares = [
+        (arrival["residual_ns"] / arrival["sigma_ns"]) ** 2
+        for arrival in fix.get("arrivals") or ()
+        if arrival["id"] in used and arrival.get("sigma_ns") and arrival["residual_ns"] is not None
+    ]
+    degrees = max(len(squares) - FEWEST_STAMPS, 1)
+    return 1.0 if are_consistent(np.array(sum(squares)), np.array(degrees)) else float(sum(squares) / degrees)
+
+
 def _chi_square_quantile(degrees: Floats, normal_quantile: float) -> Floats:
     """Convert a quantile of the normal distribution. The cube root of χ²/n is nearly normal (Wilson and Hilferty)."""
     variance = 2 / (9 * degrees)

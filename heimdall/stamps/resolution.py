@@ -18,6 +18,7 @@ from heimdall.stamps.counters import FRACTIONS_BELOW_NS, Counter, Exact
 from heimdall.stamps.receptions import FEWEST_STAMPS, Reception
 from heimdall.wire.job import Arrival, Arrivals
 from heimdall.wire.time import NANOSECONDS
+from heimdall.wire.warnings import WarningCode, Warnings
 
 logger = logging.getLogger(__name__)
 
@@ -60,7 +61,7 @@ class Resolution:
 
     sigma_ns: Mapping[str, float] = field(default_factory=dict)
     note: str | None = None
-    doubts: Mapping[str, str] | None = None
+    doubts: Warnings | None = None
 
 
 def resolution_of(sample: Sequence[Stamps], counter: Counter, listed: Listed, where: str) -> Resolution:
@@ -294,7 +295,7 @@ def _note(steps_ns: Mapping[str, float], heard: Collection[str], cause: str) -> 
     )
 
 
-def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, listed: Listed, where: str) -> dict[str, str] | None:
+def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, listed: Listed, where: str) -> Warnings | None:
     """Return a warning if the timestamps seem to be in a unit 1,000 times larger than their column says.
 
     With that mistake, a transmission's timestamps differ by at most a thousandth of the travel time across the network.
@@ -320,4 +321,4 @@ def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, listed: Listed
         doubt += f"; if so, name the column {column}"
     if _UNIX_TIME_S[0] < float(max(judged[0].values())) * unit_ns / 1e9 < _UNIX_TIME_S[1]:
         raise CaptureError(f"{where}: {doubt}")
-    return {"stamp_unit": doubt}
+    return {WarningCode.STAMP_UNIT: doubt}

@@ -15,9 +15,9 @@ from heimdall.stamps.steady import SteadyResidual, steady_residuals
 from heimdall.wire.job import Arrivals
 
 MISLEADING: Final = 3.0
-"""Ratio of the measured to the specified timing sigma above which fixes get a warning.
+"""Ratio of the measured to the specified timing sigma above which all fixes are flagged.
 
-At this ratio, a 95 % error ellipse contains the true position only 28 % of the time. At lower ratios, the
+The model then leaves out good receivers, so the positions suffer too, and not only the ellipses. At lower ratios, the
 `inconsistent` flag is left to single out the fixes with bad timestamps.
 """
 _SOUND_MISFIT: Final = 1.5

@@ -15,7 +15,6 @@ from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
 from heimdall.receivers.assumptions import Assumptions, overridden_m
-from heimdall.receivers.rounding import rounded_positions
 from heimdall.stamps.dates import unless_placeholder
 from heimdall.stamps.network import Network
 from heimdall.stamps.receptions import FEWEST_STAMPS, MOST_ROWS, Reception, job_of
@@ -192,11 +191,7 @@ class JsonReader:
     def _assumptions(self, gateways: Sequence[_Gateway], job: Arrivals) -> Assumptions | None:
         """Return what was assumed about the gateways' locations, if anything."""
         moved_m = self._overrides_m(gateways, job) if self._given.receivers else {}
-        without_altitude: frozenset[str] = frozenset()
-        if job.transmitter:  # Along the ground, the model allows for unknown altitudes.
-            at_zero = (arrival.id for arrival in job.receivers if not arrival.geolocation.altitude_m)
-            without_altitude = frozenset(name for name in at_zero if name not in self._network.by_id)
-        return Assumptions(moved_m, without_altitude=without_altitude, rounded=rounded_positions(job.receivers)) or None
+        return Assumptions(moved_m) or None
 
     def _overrides_m(self, gateways: Sequence[_Gateway], job: Arrivals) -> dict[str, float]:
         """Return how far the receivers' table has moved gateways from the locations that they report."""
@@ -375,8 +370,12 @@ def _names(*values: Any) -> list[str]:
 def _place(location: Any) -> Point | None:
     """Parse a gateway's location. Return None if it is invalid, empty or 0° N 0° E, which means "unknown"."""
     coordinates = [_member(location, key) or 0.0 for key in ("longitude", "latitude", "altitude")]
-    try:
-        return Point.model_validate({"coordinates": coordinates}) if any(coordinates[:2]) else None
+    try:  # Network servers omit a zero, or write it for an unknown altitude.
+        return (
+            Point.model_validate({"coordinates": coordinates[: 3 if coordinates[2] else 2]})
+            if any(coordinates[:2])
+            else None
+        )
     except ValidationError:
         return None
 

@@ -1,12 +1,11 @@
-"""Decide for each fix which of the assumptions behind its input can have moved it beyond its ellipse.
+"""Decide for each fix which of the assumptions behind its input can have moved it, and by how much.
 
 See "Assumptions" in docs/methods.md.
 """
 
-import math
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import orjson
@@ -14,113 +13,73 @@ import orjson
 from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.receiver_geometry import HARMFUL_SIGMAS, Floats, directions, range_sigma_m
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
-from heimdall.locating.members import encode_members
-from heimdall.model.altitudes import Place, missing_altitudes
+from heimdall.locating.members import FixMembers, Json, encode_members
 from heimdall.receivers.assumptions import Assumptions
-from heimdall.wire.geo import Point, Receiver
+from heimdall.receivers.rounding import Rounded
+from heimdall.steps.widen import own_covariance_m2
+from heimdall.wire.warnings import WarningCode, Warnings
 
-Fix = Mapping[str, Any]
-"""The JSON fields of a fix."""
-
-ASSUMPTION_CODES: Final = frozenset(
-    {
-        "altitudes_assumed",
-        "position_overridden",
-        "clock_drift",
-        "outside_annotation",
-        "start_rounded",
-        "position_rounded",
-        "height_below_receivers",
-        "order_assumed",
-    }
-)
-"""The codes of the warnings that name an assumption about the input.
-
-They raise no flag, because correct input causes them too, and programs drop flagged fixes.
-"""
-
-_CHOOSE_PART: Final = (
-    "locate only the marked part. In Python, use a Window; on the command line, give --start {start} --duration "
-    "{duration}"
-)
 _CONTRADICTING_SIGMAS: Final = 4.0
 """Residual, in sigmas, that the consistency check would hardly miss. It fires at about 2.6."""
 _ROAD_SPEED_M_S: Final = 50.0
 """Speed up to which frequency offsets may well be the Doppler shift of a vehicle, and not the errors of crystals."""
 
 
-def assumption_warnings(fix: Fix, assumed: Assumptions, start_s: float, frequency_hz: float | None) -> dict[str, str]:
-    """Return the warnings, as {code: message}, for the assumptions that matter to a fix.
+class Findings(NamedTuple):
+    """The warnings about a fix's assumptions, and the factor by which its own covariance must grow to cover them."""
+
+    warnings: Warnings
+    variance_factor: float
+
+
+class _RangeError(NamedTuple):
+    code: WarningCode
+    text: str
+    sigma_m: float
+
+
+def weigh_assumptions(given: FixMembers, assumed: Assumptions, start_s: float, frequency_hz: float | None) -> Findings:
+    """Return what the assumptions mean for a fix.
 
     Args:
         start_s: seconds of the recording before the job's first sample.
         frequency_hz: the job's centre frequency.
     """
-    warnings = dict(_roundings(fix, assumed))
-    if not assumed.needs_geometry:
-        return warnings
-    fix = orjson.loads(encode_members({**fix, "geojson": None}))  # Positions may be encoded already.
+    fix = orjson.loads(encode_members({**given, "geojson": None}))  # Positions may be encoded already.
     used = {receiver["id"]: receiver["geolocation"] for receiver in fix["receivers_used"] if receiver["geolocation"]}
-    sigma_m = range_sigma_m(_directions(fix, list(used.values())), fix["covariance_m2"])
-    is_inconsistent = "inconsistent" in fix["flags"]
+    sigma_m = range_sigma_m(_directions(fix, list(used.values())), own_covariance_m2(given))
     took_part = used.keys() | {arrival["id"] for arrival in fix.get("arrivals", ()) if arrival["heard"]}
     moved_m = {name: apart_m for name, apart_m in assumed.overridden_m.items() if name in took_part}
-    warnings.update(replace(assumed, overridden_m=moved_m).about_positions(sigma_m))
-    if assumed.without_altitude and all(given["code"] != "altitudes_assumed" for given in fix.get("warnings", ())):
-        warnings.update(_placeholder_altitudes(fix, used, assumed.without_altitude, sigma_m))
-    if signal := fix.get("signal"):
-        first_s = start_s + signal["start_s"]
-        warnings.update(assumed.about_span((first_s, first_s + signal["duration_s"]), _CHOOSE_PART))
+    warnings = dict(replace(assumed, overridden_m=moved_m).about_positions(sigma_m))
+    errors = list(_rounding(fix, assumed.rounded_starts, sigma_m)) if assumed.rounded_starts else []
     if assumed.free_running_s and frequency_hz:
         # Each emission of a search was a job of its own.
         start_s += max((emission["start_s"] for emission in fix.get("emissions", ())), default=0.0)
         elapsed_s = {name: lead_s + start_s for name, lead_s in assumed.free_running_s.items()}
-        warnings.update(_clock_drift(fix, elapsed_s, frequency_hz, sigma_m))
-    if is_inconsistent:
-        warnings.update(assumed.suspects)
-    return warnings
+        errors += _clock_drift(fix, elapsed_s, frequency_hz, sigma_m)
+    warnings |= {error.code: f"{error.text}. The ellipse is widened for that" for error in errors}
+    if "inconsistent" in fix["flags"]:
+        warnings |= assumed.suspects
+    # An inconsistent fix's own sigma has grown by these very errors, so the larger counts, and not the sum.
+    added = sum((error.sigma_m / sigma_m) ** 2 for error in errors) if sigma_m else 0.0
+    return Findings(warnings, added if "inconsistent" in fix["flags"] else 1 + added)
 
 
-def _roundings(fix: Fix, assumed: Assumptions) -> Iterator[tuple[str, str]]:
-    """Yield the warnings about rounding. This runs for every fix of a table, so it takes the sigma from the DOP."""
-    if not (assumed.rounded and (dop := (fix.get("quality") or {}).get("dop"))):
-        return
-    (east_m2, _), (_, north_m2) = fix["covariance_m2"]
-    sigma_m, is_inconsistent = math.sqrt(east_m2 + north_m2) / dop, "inconsistent" in fix["flags"]
+def _rounding(fix: Json, rounded: Rounded, sigma_m: float) -> Iterator[_RangeError]:
     heard = [arrival["id"] for arrival in fix.get("arrivals") or () if arrival["heard"]]
-    left_out = {receiver["id"] for receiver in fix["receivers_ignored"]}.intersection(heard)
-    for rounded in assumed.rounded:
-        # If other receivers are to blame for the inconsistency, the rest still test the rounding.
-        is_explained = bool(left_out) and left_out.isdisjoint(rounded.sigmas_m)
-        used = [name for name in heard if not (is_explained and name in left_out)]
-        if warning := rounded.warning(used, sigma_m, is_inconsistent=is_inconsistent and not is_explained):
-            yield rounded.code, warning
+    left_out = {receiver["id"] for receiver in fix["receivers_ignored"]}
+    if warning := rounded.warning(heard, left_out, sigma_m, is_inconsistent="inconsistent" in fix["flags"]):
+        yield _RangeError(rounded.code, warning, max(rounded.sigmas_m.get(name, 0.0) for name in heard))
 
 
-def _directions(fix: Fix, places: list[Any]) -> Floats:
+def _directions(fix: Json, places: list[Any]) -> Floats:
     position = fix["position"]
     return directions(position["latitude"], position["longitude"], [place["coordinates"][1::-1] for place in places])
 
 
-def _placeholder_altitudes(
-    fix: Fix, used: Mapping[str, Any], without_altitude: Collection[str], sigma_m: float
-) -> Iterator[tuple[str, str]]:
-    """Yield the warning that the model would give, if it knew that these receivers' altitudes were not given."""
-    path = fix.get("path") or {}
-    if path.get("propagation") != "line_of_sight" or path["height_m"] is None:
-        return
-    receivers = []
-    for name, place in used.items():
-        coordinates = place["coordinates"][:2] if name in without_altitude else place["coordinates"]
-        receivers.append(Receiver(id=name, geolocation=Point(coordinates=tuple(coordinates))))
-    transmitter = Place(fix["position"]["latitude"], fix["position"]["longitude"], path["height_m"])
-    if warning := missing_altitudes(receivers, transmitter, sigma_m):
-        yield "altitudes_assumed", warning
-
-
 def _clock_drift(
-    fix: Fix, elapsed_s: Mapping[str, float], frequency_hz: float, sigma_m: float
-) -> Iterator[tuple[str, str]]:
+    fix: Json, elapsed_s: Mapping[str, float], frequency_hz: float, sigma_m: float
+) -> Iterator[_RangeError]:
     """Yield a warning if the sample clocks can have drifted apart since their timestamps.
 
     A crystal that detunes a receiver by Δ at the frequency f also makes its sample clock drift by Δ/f.
@@ -145,12 +104,10 @@ def _clock_drift(
         if may_be_motion and staggered_m <= HARMFUL_SIGMAS * sigma_m:
             return
     apart_ppm = 1e6 * np.ptp(rates_m_s) / SPEED_IN_AIR_M_S
-    yield (
-        "clock_drift",
-        (
-            f"clock drift may have caused range errors of about {max(np.ptp(errors_m), staggered_m):,.0f} m, which "
-            f"the ellipse does not include. The receivers' oscillators differ by {apart_ppm:.2g} ppm, and the signal "
-            f"arrives as much as {times_s.max():.3g} s after their last timestamp. Use the first samples of "
-            "recordings that start together, or measure the drift with `heimdall calibrate`"
-        ),
+    text = (
+        f"clock drift may have caused range errors of about {max(np.ptp(errors_m), staggered_m):,.0f} m. The "
+        f"receivers' oscillators differ by {apart_ppm:.2g} ppm, and the signal arrives up to {times_s.max():.3g} s "
+        "after their last timestamp. Use the first samples of recordings that start together, or measure the drift "
+        "with `heimdall calibrate`"
     )
+    yield _RangeError(WarningCode.CLOCK_DRIFT, text, max(float(errors_m.std(ddof=1)), staggered_m))

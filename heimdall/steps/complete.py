@@ -2,24 +2,39 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
-from typing import Any, Final
+from typing import Any, Final, cast
+
+from pydantic import BaseModel
 
 from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.geo.ellipse import principal_axes
+from heimdall.geo.sites import separations_m
 from heimdall.locating.local_positions import add_local_positions
-from heimdall.locating.members import Members, encode_members, parse_members
+from heimdall.locating.members import Members, attach_warnings, encode_members, parse_members
 from heimdall.omissions import InputReport
 from heimdall.stamps.dates import date_of
-from heimdall.steps.assumptions import ASSUMPTION_CODES, assumption_warnings
+from heimdall.steps.assumptions import weigh_assumptions
+from heimdall.steps.widen import own_covariance_m2, scale_variance
 from heimdall.transmission import Transmission, frame_of_job
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import JobResult, LocalizationResult
+from heimdall.wire.warnings import WARNING_TABLE, WarningCode, Warnings
 
 Result = JobResult | SampleResult
 Answer = Result | HeimdallError | Members
 
 _IF_STATED: Final = ("source", "within", "pooled")
+_ABOUT_THE_INPUT: Final = frozenset(
+    {
+        WarningCode.ALTITUDES_ASSUMED,
+        WarningCode.HEIGHT_BELOW_RECEIVERS,
+        WarningCode.POSITION_ROUNDED,
+        *(code for code, row in WARNING_TABLE.items() if row.by_client and not row.flag),
+    }
+)
+"""The warnings that concern a whole input and set no flag, so that its report repeats them."""
 _MOVED: Final = (
     "{} has moved: its times of arrival no longer fit the earlier ones, so pooling has restarted. Its last one or "
     "two fixes may still show the old position"
@@ -57,7 +72,7 @@ class Outcome:
     @property
     def members(self) -> Members:
         """The result as a dict of JSON fields, which avoids parsing it. GeoJSON values may be pre-encoded."""
-        return self._answer if isinstance(self._answer, dict) else self.result.model_dump(mode="json")
+        return self._answer if isinstance(self._answer, dict) else cast(Members, self.result.model_dump(mode="json"))
 
     @property
     def flags(self) -> Sequence[str]:
@@ -98,17 +113,11 @@ class Outcome:
         is_fix = "position" in members if members is self._answer else isinstance(self._answer, LocalizationResult)
         return encode_members({**(_OMITTED if is_fix else {}), **members, **more})
 
-    def doubt(self, doubts: Mapping[str, str]) -> None:
-        """Add warnings, given as {code: message}, to a single fix, and flag it as `inconsistent`."""
+    def warn(self, warnings: Warnings, *, with_flags: bool = True, variance_factor: float = 1.0) -> None:
+        """Add warnings to a single fix, and multiply its own covariance by what they make necessary."""
         fix = self.members
-        fix["flags"] = list(dict.fromkeys([*fix["flags"], "inconsistent"]))
-        _add_warnings(fix, doubts)
-        self._keep(fix)
-
-    def explain(self, warnings: Mapping[str, str]) -> None:
-        """Add warnings, given as {code: message}, to a single fix, without a flag."""
-        fix = self.members
-        _explain(fix, warnings)
+        attach_warnings(fix, warnings, with_flags=with_flags)
+        scale_variance(fix, fix, variance_factor)
         self._keep(fix)
 
     def complete(self) -> "Outcome":
@@ -130,7 +139,7 @@ class Outcome:
             members["pooled"] = transmission.pooled
         if transmission.has_moved:
             name = transmission.source or members["session_id"] or "the transmitter"
-            _explain(members, {"source_moved": _MOVED.format(name)})
+            attach_warnings(members, {WarningCode.SOURCE_MOVED: _MOVED.format(name)})
         for fix in members.get("predictions", [members]):
             if "position" in fix and transmission.ignored:
                 ignored = [receiver.model_dump() for receiver in transmission.ignored]
@@ -138,38 +147,38 @@ class Outcome:
             if "position" in fix and frame:
                 add_local_positions(fix, frame)
             if "position" in fix and transmission.assumed:
-                frequency_hz = members["center_frequency_hz"]
-                _explain(fix, assumption_warnings(fix, transmission.assumed, transmission.start_s, frequency_hz))
+                found = weigh_assumptions(
+                    fix, transmission.assumed, transmission.start_s, members["center_frequency_hz"]
+                )
+                attach_warnings(fix, found.warnings)
+                scale_variance(fix, members, found.variance_factor)
         self._keep(members)
-        if transmission.doubts:
-            self.doubt(transmission.doubts)
+        if doubts := transmission.doubts:
+            self.warn(
+                doubts, variance_factor=_to_cover_network(members, job) if WarningCode.STAMP_UNIT in doubts else 1
+            )
         return self
 
     def _keep(self, members: Members) -> None:
         """Replace the result's JSON fields. If the result is a parsed object, rebuild it with the same class."""
-        if not isinstance(self._answer, dict | HeimdallError):
+        if isinstance(self._answer, BaseModel):
             self._answer = self._answer.model_validate_json(encode_members(members))
 
 
-def _add_warnings(fix: Members, warnings: Mapping[str, str]) -> None:
-    fix["warnings"] = [*fix.get("warnings", ()), *({"code": code, "detail": text} for code, text in warnings.items())]
-
-
-def _explain(fix: Members, warnings: Mapping[str, str]) -> None:
-    """Add any warnings to a fix and to its quality notes, without a flag."""
-    if warnings:
-        _add_warnings(fix, warnings)
-        if quality := fix.get("quality"):
-            fix["quality"] = {**quality, "notes": [*quality["notes"], *warnings.values()]}
+def _to_cover_network(fix: Members, job: object) -> float:
+    """Return the factor that makes a fix's sigma half the longest baseline, for timestamps that may say nothing."""
+    assert isinstance(job, Arrivals)
+    radius_m = max(separations_m(tuple(job.receivers))) / 2
+    return (radius_m / principal_axes(own_covariance_m2(fix)).sigma_major_m) ** 2
 
 
 def report_warnings(report: InputReport, outcomes: Iterable[Outcome]) -> None:
     """Add the warnings that concern the input of these fixes to a report."""
     for outcome in outcomes:
-        for code, message in (outcome.transmission.doubts or {}).items():
-            report.warn(code, message)
+        for doubt, message in (outcome.transmission.doubts or {}).items():
+            report.warn(doubt, message)
         for code, message in outcome.warnings().items():
-            if code in ASSUMPTION_CODES or code == "source_moved":
+            if code in _ABOUT_THE_INPUT:
                 report.warn(code, message)
 
 

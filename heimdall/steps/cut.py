@@ -49,11 +49,6 @@ def count_windows(recording: Transmission, window_s: float) -> int:
     return count
 
 
-def as_a_whole(recording: Transmission) -> Transmission:
-    """Return the recording without the time spans of its annotations, because the user asks for all its signals."""
-    return replace(recording, assumed=recording.assumed and replace(recording.assumed, marked_s=()))
-
-
 def windows_of(
     recording: Transmission, window_s: float, *, named: bool, report: InputReport | None = None
 ) -> Iterator[Transmission]:
@@ -72,14 +67,13 @@ def windows_of(
         count_notes(report, Windows(window_s).rest_notes(recording.name, covered_s(recording.job)))
     if recording.receipt:
         recording.receipt.replace_one(count)
-    whole = as_a_whole(recording)
     for index, window in enumerate(cut(recording.job, window_s=window_s)):
         start_s = recording.start_s + index * window_s
         name = f"at {round(start_s, 4):.10g} s"
         if named:
             name = f"{recording.name} {name}"
         job_id = recording.job_id and f"{recording.job_id}-{index}"
-        yield replace(whole, name=name, job=window, job_id=job_id, start_s=start_s, reread=None)
+        yield replace(recording, name=name, job=window, job_id=job_id, start_s=start_s, reread=None)
 
 
 def batches_of(transmissions: Iterable[Transmission], *, ahead: bool = True) -> Iterator[list[Transmission]]:

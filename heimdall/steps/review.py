@@ -1,6 +1,6 @@
 """Review many timestamps together: their rounding, their residuals, and whether their fixes leave the network."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -9,7 +9,7 @@ from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, centroid
 from heimdall.geo.wgs84 import flat_distance_m
 from heimdall.omissions import InputReport
 from heimdall.stamps.advice import advice_on
-from heimdall.stamps.residuals import Residuals
+from heimdall.stamps.residuals import Residuals, birge_factor
 from heimdall.stamps.resolution import Rounding
 from heimdall.stamps.scatter import MISLEADING, Contradiction, Scatter
 from heimdall.steps.complete import Outcome
@@ -19,6 +19,7 @@ from heimdall.support.message import Message
 from heimdall.transmission import Transmission
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
+from heimdall.wire.warnings import WarningCode, Warnings
 
 _JUDGED_FOR_AREA: Final = 200
 """Number of fixes at the start of the input that decide whether to suggest a search area."""
@@ -57,7 +58,7 @@ class Review:
         return list(map(self._allowing_for_rounding, batch)) if self._rounding.matters else batch
 
     def after(self, outcomes: list[Outcome]) -> list[Outcome]:
-        """Update the diagnosis from a batch of fixes. If the residuals far exceed the sigma, warn in the fixes."""
+        """Update the diagnosis from a batch of fixes. If the residuals exceed the sigma, widen the fixes."""
         fixes = [
             (outcome, job)
             for outcome in outcomes
@@ -65,12 +66,10 @@ class Review:
         ]
         self._diagnose(fixes)
         self._suggest_area(fixes[: _JUDGED_FOR_AREA - self._judged])
-        for contradiction in self._contradictions:
-            if contradiction.ratio > MISLEADING:
-                code = "steady_error" if contradiction.steady else "sigma_too_small"
-                warnings = {code: advice_on(contradiction, by_option=self._by_option)}
-                for outcome, job in fixes:
-                    _warn_if_affected(outcome, job, contradiction, warnings)
+        if too_small := [each for each in self._contradictions if each.ratio > 1]:
+            warnings = [_warning(each, by_option=self._by_option) for each in too_small]
+            for outcome, job in fixes:
+                _apply(outcome, job, too_small, warnings)
         return outcomes
 
     def _diagnose(self, fixes: Sequence[tuple[Outcome, Arrivals]]) -> None:
@@ -105,18 +104,33 @@ class Review:
             return as_faulty_row(transmission, error)
 
 
-def _warn_if_affected(outcome: Outcome, job: Arrivals, found: Contradiction, warnings: Mapping[str, str]) -> None:
-    """Add the warnings to a fix, and flag it unless its own residuals speak for it.
+def _warning(found: Contradiction, *, by_option: bool) -> Warnings:
+    code = WarningCode.STEADY_ERROR if found.steady else WarningCode.SIGMA_TOO_SMALL
+    return {code: advice_on(found, by_option=by_option)}
 
-    A wall, or a clock that fails later, spares some fixes, which then pass their own consistency test. They keep the
-    warning, because an error can also cancel in the residuals.
+
+def _apply(outcome: Outcome, job: Arrivals, found: Sequence[Contradiction], warnings: Sequence[Warnings]) -> None:
+    """Give a fix the sigma that the table has measured, and the warnings that say so.
+
+    Locating it again with that sigma would keep outliers that were rightly left out, so only its covariance is scaled.
+    A wall, or a clock that fails later, spares some fixes, which then pass their own consistency test. They get no
+    flag, but keep the warning, because an error can also cancel in the residuals.
     """
-    if found.is_confined and {each.receiver for each in found.steady}.isdisjoint(each.id for each in job.receivers):
-        return
-    if found.is_uneven and len(job.receivers) > UNAMBIGUOUS_RECEIVERS and "inconsistent" not in outcome.flags:
-        outcome.explain(warnings)
-    else:
-        outcome.doubt(warnings)
+    fix, ratio, is_flagged = outcome.members, 1.0, False
+    used, applying = {receiver["id"] for receiver in fix["receivers_used"]}, Warnings()
+    for contradiction, warning in zip(found, warnings, strict=True):
+        steady = {each.receiver for each in contradiction.steady}
+        if contradiction.is_confined and steady.isdisjoint(each.id for each in job.receivers):
+            continue
+        applying |= warning
+        is_tested = len(job.receivers) > UNAMBIGUOUS_RECEIVERS and "inconsistent" not in outcome.flags
+        if contradiction.is_uneven and is_tested:
+            continue
+        is_flagged |= contradiction.ratio > MISLEADING
+        if not (contradiction.is_confined and steady.isdisjoint(used)):  # Otherwise, the model has mended the fix.
+            ratio = max(ratio, contradiction.ratio)
+    if applying:
+        outcome.warn(applying, with_flags=is_flagged, variance_factor=ratio**2 / birge_factor(fix))
 
 
 def _is_astray(outcome: Outcome, job: Arrivals) -> bool:

@@ -14,7 +14,7 @@ from heimdall.errors import CaptureError, HeimdallError
 from heimdall.omissions import InputReport
 from heimdall.options import JobOptions, with_priority
 from heimdall.steps.complete import Outcome, report_warnings
-from heimdall.steps.cut import as_a_whole, batches_of
+from heimdall.steps.cut import batches_of
 from heimdall.steps.locate import Backend, Progress, locate_batch
 from heimdall.steps.pool import NOT_FOR_IQ
 from heimdall.steps.prepare import job_of, named_error, prepared
@@ -73,9 +73,7 @@ class Search:
             self._search = BandSearch(capture, options | {"job_id": recording.job_id}, min_snr_db)
         except CaptureError as error:
             raise named_error(recording, error) from None
-        self._recording = replace(
-            as_a_whole(recording), job=self._search.steadied, ignored=(*recording.ignored, *lapsed)
-        )
+        self._recording = replace(recording, job=self._search.steadied, ignored=(*recording.ignored, *lapsed))
         # An expired job would be stored as such, and fail a repeated search, whose ids are the same.
         self._options = with_priority(options, "normal") | {"compact": True, "expire": False, "resample": True}
         # It is normal that a receiver misses an emission, so only the merged fixes are reported.

@@ -166,6 +166,12 @@ class NoCommonSignal(ReceiverMismatch):
     reason = Reason.NO_COMMON_SIGNAL
 
 
+class OutOfDistribution(NoCommonSignal):
+    """A trained model has seen nothing like the recording. For a quiet channel, that is normal."""
+
+    reason = Reason.OUT_OF_DISTRIBUTION
+
+
 class NeedsIq(ReceiverMismatch):
     """The job supplies only times of arrival, but the model needs IQ samples."""
 

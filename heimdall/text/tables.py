@@ -27,7 +27,7 @@ _DELIMITERS: Final = ",;\t|"
 HEADER_WITHIN: Final = 20
 """Number of lines that are searched for the header, since title rows may precede it."""
 _BETWEEN_WORDS: Final = re.compile(r"[\W_]+")
-_SMALL_UNIT: Final = re.compile(r"_(cm|mm)$")
+_OTHER_LENGTH: Final = re.compile(r"_(cm|mm|km|ft)$")
 _NUMBER: Final = re.compile(r"[+-]?(?:\d+(?:[.,]\d*)?|[.,]\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 _THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}", re.ASCII)
 _GROUPING_SPACE: Final = re.compile(r"(?<=\d)\s(?=\d{3}(?!\d))")
@@ -65,8 +65,13 @@ _SUBSTITUTES: Final = {
     ),
 }
 """Maps each required table column to the columns that are accepted in its place."""
-_PER_METRE: Final = {"m": 1, "cm": 100, "mm": 1000}
+_PER_METRE: Final = {"m": 1, "cm": 100, "mm": 1000, "km": 0.001, "ft": 1 / 0.3048}
 """The accepted length units, each with its number of units per metre."""
+_DECISIVE: Final = {
+    **{name: f"{name}_m" for name in ("altitude", "elevation", "height")},
+    **{name: f"{name}_ns" for name in ("time_error", "time_sigma", "arrival_sigma", "clock_offset")},
+}
+"""The quantities that move a fix, each with the name of the column that states it."""
 _RULE: Final = re.compile(r":?(-{2,}|={2,}):?")
 """Matches a cell of the line that underlines a header."""
 _FENCE: Final = "```"
@@ -84,7 +89,7 @@ class TableRow:
     Attributes:
         where: file and line, for messages.
         cells: the text of each field; empty cells are absent.
-        units: the unit, `cm` or `mm`, of each length field whose column is not in metres.
+        units: the unit, such as `cm`, of each length field whose column is not in metres.
     """
 
     where: str
@@ -155,9 +160,10 @@ class Header:
                 fields = _fields(cells, columns)
                 found = [field for field in needed if not {field, *_SUBSTITUTES.get(field, ())}.isdisjoint(fields)]
                 if len(found) == len(needed):
+                    _refuse_unread(cells, fields, columns, where)
                     _log_ignored(cells, fields, columns, where)
                     width = max(index for index, cell in enumerate(cells, 1) if cell.strip())
-                    return cls(where, number, cells, fields[:width], delimiter, _small_units(cells, fields))
+                    return cls(where, number, cells, fields[:width], delimiter, _length_units(cells, fields))
                 nearest = max(nearest, found, key=len)
                 if "longitude" in needed and {"x", "y"} <= set(map(_column_name, cells)):
                     hint = "; x and y need their unit: name them x_m and y_m (or _cm, _mm), or longitude and latitude"
@@ -165,7 +171,7 @@ class Header:
         names = f"{', '.join(needed[:-1])} and {needed[-1]}" if len(needed) > 1 else needed[0]
         raise CaptureError(f"{where}: it must be a table (CSV) whose header names the columns {names}{missing}{hint}")
 
-    def per_unit(self, field: str) -> int:
+    def per_unit(self, field: str) -> float:
         """Return the divisor that converts a column to its field's unit: 100 for cm, 1000 for mm, otherwise 1."""
         return _PER_METRE[self.units.get(field, "m")]
 
@@ -248,6 +254,17 @@ def read_table(text: str, where: str, columns: Mapping[str, str], needed: Sequen
             yield row
 
 
+def fields_of(names: Sequence[str], columns: Mapping[str, str], where: str) -> tuple[list[str | None], dict[str, str]]:
+    """Read names like a table's header. Return the field of each, and the units as in `TableRow`.
+
+    Raises:
+        CaptureError: a quantity that moves a fix has an unknown unit.
+    """
+    fields = _fields(names, columns)
+    _refuse_unread(names, fields, columns, where)
+    return fields, _length_units(names, fields)
+
+
 def with_plain_spaces(name: str) -> str:
     """Return a name without invisible characters, and with ordinary spaces in place of no-break and other ones."""
     return name if name.isascii() else _OTHER_SPACE.sub(" ", _INVISIBLE.sub("", name)).strip()
@@ -288,10 +305,24 @@ def _read_within_limit(path: Path, where: str, if_too_large: str) -> bytes:
         raise CaptureError(f"{where}: {error}") from None
 
 
+def _refuse_unread(header: Sequence[str], fields: Sequence[str | None], columns: Mapping[str, str], where: str) -> None:
+    """Raise CaptureError if a quantity that moves a fix is stated without a unit, or in one that cannot be read."""
+    for cell, field in zip(header, fields, strict=True):
+        name = _column_name(cell)
+        quantity, _, unit = name.rpartition("_")
+        for stated in (name, quantity) if unit in _UNITS else (name,):
+            known = _DECISIVE.get(stated)
+            if field is None and known and known in columns and columns[known] not in fields:
+                raise CaptureError(
+                    f"{where}: the column {printable(cell[:32])!r} cannot be read without a known unit: convert it, "
+                    f"and name it {known}. If it means something else, rename it"
+                )
+
+
 def _log_ignored(header: Sequence[str], fields: Sequence[str | None], columns: Mapping[str, str], where: str) -> None:
     """Log the table's unused columns.
 
-    The message is a warning if a column looks like a known column in an unsupported unit, such as `altitude (ft)`.
+    The message is a warning if a column looks like a known column in an unsupported unit, such as `time (ms)`.
     """
     ignored = [cell.strip() for cell, field in zip(header, fields, strict=True) if cell.strip() and not field]
     if ignored:
@@ -321,21 +352,21 @@ def _holds_units(row: Mapping[str, str], units: Mapping[str, str], where: str) -
 
 
 def _fields(header: Sequence[str], columns: Mapping[str, str]) -> list[str | None]:
-    """Map each header cell to its field. A column in cm or mm is ignored if the table also has it in metres."""
+    """Map each header cell to its field. A length in another unit is ignored if the table also has it in metres."""
     names = list(map(_column_name, header))
     exact = set(map(columns.get, names))
     seen: dict[str | None, int] = {}
     fields: list[str | None] = []
     for name in names:
-        scaled = columns.get(_SMALL_UNIT.sub("_m", name))
+        scaled = columns.get(_OTHER_LENGTH.sub("_m", name))
         field = columns.get(name) or (None if scaled in exact else scaled)
         seen[field] = seen.get(field, 0) + 1
         fields.append(field if field is None or seen[field] == 1 else f"{field}_{seen[field]}")
     return fields
 
 
-def _small_units(header: Sequence[str], fields: Sequence[str | None]) -> dict[str, str]:
-    found = zip(fields, map(_SMALL_UNIT.search, map(_column_name, header)), strict=True)
+def _length_units(header: Sequence[str], fields: Sequence[str | None]) -> dict[str, str]:
+    found = zip(fields, map(_OTHER_LENGTH.search, map(_column_name, header)), strict=True)
     return {field: unit[1] for field, unit in found if field and unit}
 
 
@@ -350,7 +381,7 @@ def parsed(reader: Iterable[list[str]], where: str) -> Iterator[list[str]]:
 def _number(cell: str, field: str, unit: str | None, where: str) -> float:
     unit = unit or field.rpartition("_")[2]
     if unit in _PER_METRE:
-        unit = next((suffix for suffix in ("cm", "mm", "m") if cell.endswith(suffix)), unit)
+        unit = next((suffix for suffix in ("cm", "mm", "km", "ft", "m") if cell.endswith(suffix)), unit)
     text = cell.replace("\N{MINUS SIGN}", "-").removesuffix(unit)
     text = _GROUPING_SPACE.sub("", text.removesuffix("°").rstrip())
     if _NUMBER.fullmatch(text):

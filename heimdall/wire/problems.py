@@ -56,9 +56,14 @@ class Reason(StrEnum):
     """A more specific cause of failure, sent alongside an `ErrorCode`. Later releases may add reasons."""
 
     NO_COMMON_SIGNAL = "no_common_signal"
+    OUT_OF_DISTRIBUTION = "out_of_distribution"
     NEEDS_IQ = "needs_iq"
     FAULTY_ROW = "faulty_row"
     QUOTA_EXCEEDED = "quota_exceeded"
+
+
+QUIET_CHANNEL: Final = frozenset({Reason.NO_COMMON_SIGNAL, Reason.OUT_OF_DISTRIBUTION})
+"""The reasons that a recording without a signal gets. They are normal, and say nothing against a job or a worker."""
 
 
 class Disposition(StrEnum):
@@ -193,6 +198,13 @@ REASON_TABLE: Final[dict[str, ErrorRow]] = {
         "Fewer than three receivers detect a common signal",
         "Check that the transmitter was on, and check each receiver's frequency and clock. State the signal's band, "
         "record longer, or add receivers.",
+        disposition=Disposition.ANSWERED,
+    ),
+    Reason.OUT_OF_DISTRIBUTION: ErrorRow(
+        ErrorCode.RECEIVER_MISMATCH,
+        "The recording is far outside the model's training data",
+        "Check that the transmitter was on, and check the samples' level and layout. If such signals are normal, train "
+        "the model on them.",
         disposition=Disposition.ANSWERED,
     ),
     Reason.NEEDS_IQ: ErrorRow(

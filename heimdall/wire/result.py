@@ -131,7 +131,7 @@ class Quality(WireModel):
 
 
 class FixWarning(WireModel):
-    """A warning about a fix, or about an assumption behind it. The most closely related flag is also set."""
+    """A warning about a fix, or about an assumption behind it. Most warnings also set a flag."""
 
     code: str = Field(description="The warning's stable code, such as `sky_wave`. Later releases may add codes.")
     detail: str = Field(description="A readable explanation, with the relevant values.")
@@ -150,6 +150,9 @@ class MeasuredArrival(WireModel):
             "Time of arrival relative to the mean of all receivers that detected the signal, in nanoseconds, after "
             "clock corrections."
         ),
+    )
+    sigma_ns: NonNegative | None = Field(
+        None, description="Standard deviation of that time, due to noise, multipath and the clock, in nanoseconds."
     )
     offset_hz: Finite | None = Field(None, description="Frequency offset from the receivers' mean, in hertz.")
     residual_ns: Finite | None = Field(
@@ -196,6 +199,17 @@ class SecondPosition(WireModel):
     )
 
 
+class Candidate(WireModel):
+    """One of the positions that a widened ellipse covers, with the uncertainty that it would have by itself."""
+
+    position: Coordinates = Field(description="The position that fits the measurements under one hypothesis.")
+    covariance_m2: Covariance
+    ellipse: Ellipse = Field(description="Its own error ellipse, at the first requested confidence level.")
+    local_position: LocalPosition | None = Field(
+        None, description="This position in metres, if the receivers were given in local coordinates."
+    )
+
+
 class Fix(WireModel):
     """An estimated position, with its uncertainty, quality and measurements."""
 
@@ -215,7 +229,7 @@ class Fix(WireModel):
         )
     )
     geojson: dict[str, Any] = Field(
-        description="A GeoJSON FeatureCollection (RFC 7946) with the ellipses, largest first, followed by the fix."
+        description="A GeoJSON FeatureCollection (RFC 7946): the ellipses, largest first, any candidates, and the fix."
     )
     receivers_used: list[UsedReceiver] = Field(
         description="The receivers that the model was given, in the order of its inputs."
@@ -247,6 +261,12 @@ class Fix(WireModel):
     )
     second_position: SecondPosition | None = Field(
         None, description="Another position that fits the measurements, if there is one."
+    )
+    candidates: list[Candidate] = Field(
+        [],
+        description=(
+            "If the ellipses were widened to cover a doubt: the fix itself, then up to three other likely positions."
+        ),
     )
     within: Within | None = Field(
         None,

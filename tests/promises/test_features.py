@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from heimdall.errors import ModelRejected
-from heimdall.locating.loading import check_golden, load_model
+from heimdall.locating.loading import check_golden, load_registered
 from heimdall.model.features import FEATURES_VERSION
 from heimdall.model.golden import VERSION_KEY
 from heimdall.model.session import SessionOptions
@@ -97,6 +97,6 @@ def wrong_shape(contract):
 @pytest.mark.parametrize("change", [of_this_version, moved, scaled(1.5), scaled(0.6), wrong_column_scale, wrong_shape])
 def test_wrong_golden_vector_or_contract_is_rejected(stored_model, change):
     """The relaxed check for older golden vectors still rejects a wrong fix, uncertainty, scale or shape."""
-    model, _ = load_model(stored_model(change), SessionOptions())
+    model, _ = load_registered(stored_model(change), SessionOptions())
     with pytest.raises(ModelRejected, match=r"golden\[0\], output"):
         check_golden(model)

@@ -24,7 +24,7 @@ DOCUMENTS = [
     [1e308, -1e308],
     ["a", "b"],
     {},
-    {"radius_m": -1},
+    {"radius": -1},
     {"radius_m": 50},
     {"type": "Point"},
 ]
@@ -33,7 +33,7 @@ DOCUMENTS = [
 def random_value(rng):
     """Return a random value that can be sent as an AMQP header."""
     value = rng.choice([rng.choice(SCALARS), json.dumps(rng.choice(DOCUMENTS))])
-    return rng.choice([value, value, [value, value], {"radius_m": value}])
+    return rng.choice([value, value, [value, value], {"radius": value}])
 
 
 def test_newly_added_headers_have_the_heimdall_prefix():

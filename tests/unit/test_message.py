@@ -115,8 +115,6 @@ def test_library_spells_out_no_flag():
         ("files/windows.py", "--window-ms"),
         ("files/windows.py", "--windows-per-s"),
         ("stamps/advice.py", "--time-sigma"),
-        ("steps/assumptions.py", "--start"),
-        ("steps/assumptions.py", "--duration"),
         ("steps/cut.py", "--window-ms"),
         ("steps/read.py", "--arrivals"),
         ("steps/read.py", "--each-capture"),

@@ -16,10 +16,10 @@ from heimdall.jobs.recording import JobDataset
 from heimdall.jobs.records import record
 from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
 from heimdall.locating.runs import Sample, StepTimes, samples_of
-from heimdall.model.requirements import with_all_lacks
 from heimdall.support.job_errors import InternalError, JobError, TooLarge
 from heimdall.wire.claim import claimed_digest
 from heimdall.wire.job import JSON_CONTENT_TYPE
+from worker.batch.further_faults import with_further_faults
 from worker.jobs.delivery import Delivery
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import ModelVersion
@@ -100,7 +100,7 @@ def admit(delivery: Delivery, rollout: Rollout[ModelVersion], rules: AdmissionRu
         try:
             recording = _read(delivery, body)
         except Exception as failure:
-            error = _with_all_lacks(job_error(failure, delivery), rollout.primary, delivery)
+            error = _with_further_faults(job_error(failure, delivery), rollout.primary, delivery)
         else:
             spec = JobSpec.of(delivery.job_id or "", recording, delivery.headers, digest, delivery.message.user_id)
             version = rollout.choose(spec.session_id or spec.job_id)
@@ -145,12 +145,12 @@ def job_error(error: Exception, delivery: Delivery) -> JobError:
     return InternalError(f"the worker failed unexpectedly ({type(error).__name__}); its log has the traceback")
 
 
-def _with_all_lacks(error: JobError, version: ModelVersion, delivery: Delivery) -> JobError:
+def _with_further_faults(error: JobError, version: ModelVersion, delivery: Delivery) -> JobError:
     if isinstance(error, InternalError):
         return error
     is_sigmf = delivery.content_type != JSON_CONTENT_TYPE
     text = delivery.sigmf if is_sigmf else delivery.decompressed()[0]
-    return with_all_lacks(error, version.model.contract, text, is_sigmf=is_sigmf)
+    return with_further_faults(error, version.model.contract, text, is_sigmf=is_sigmf)
 
 
 def _digests(delivery: Delivery, body: bytes) -> tuple[bytes, str]:
@@ -190,8 +190,7 @@ def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
         keys = _front_keys(version, recording, body_digest) if rules.caching and spec.cache_enabled else ()
     except Exception as error:
         parsed = AdmittedJob(delivery, spec, version, (), times, body_digest, ())
-        refusal = _with_all_lacks(job_error(error, delivery), version, delivery)
-        return RefusedJob(delivery, spec.identity, version, refusal, parsed)
+        return RefusedJob(delivery, spec.identity, version, job_error(error, delivery), parsed)
     return AdmittedJob(delivery, spec, version, samples_of(spec, times), times, body_digest, keys)
 
 

@@ -12,6 +12,7 @@ from functools import partial
 from heimdall.locating.fixes import LocatedSample, RawOutput
 from heimdall.locating.runs import Run, Sample
 from heimdall.model.features import row_digest
+from heimdall.model.receiver_rows import ReceiverRows
 from heimdall.support.job_errors import InferenceFailed
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
@@ -97,18 +98,12 @@ class Executor:
         fronts = await self._cache.fronts(keys)
         rows = await self._cache.rows([entry.row_key for entry in fronts.values()])
         for job in jobs:
-            recording, assigner = job.spec.recording, job.version.model.plan.assigner
             for sample, key in zip(job.samples, job.front_keys, strict=False):
                 entry = fronts.get(key)
                 row = rows.get(entry.row_key) if entry else None
                 self._metrics.cache.labels("front", "hit" if row else "miss").inc()
                 if entry is not None and row is not None:
-                    if recording.arrivals is None:
-                        assigned = assigner.restore(
-                            recording.receivers, recording.channels, entry.channels, entry.silent
-                        )
-                    else:
-                        assigned = assigner.assign_arrivals(recording.receivers, recording.arrivals.delay_ns)
+                    assigned = ReceiverRows.from_json(entry.assignment)
                     outputs.samples[sample] = RawOutput(assigned, row, entry.clipped, cache_hit=True)
                     outputs.row_keys[sample] = entry.row_key
 
@@ -157,7 +152,7 @@ class Executor:
             ):
                 if isinstance(result, LocatedSample):
                     output, output_key = result.output, outputs.row_keys[sample]
-                    fronts[key] = FrontEntry(output_key, output.rows.channels, output.clipped, output.rows.silent)
+                    fronts[key] = FrontEntry(output_key, output.clipped, output.rows.to_json())
                     if not output.cache_hit:
                         rows[output_key] = dict(output.row)
         await self._cache.store(fronts, rows)

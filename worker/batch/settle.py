@@ -18,7 +18,7 @@ from heimdall.geo.ellipse import sigma_area_m2
 from heimdall.locating.fixes import LocatedSample
 from heimdall.locating.results import STEPS
 from heimdall.support.job_errors import QuotaExceeded, TooLarge
-from heimdall.wire.problems import Reason
+from heimdall.wire.problems import QUIET_CHANNEL
 from worker.amqp.dead_letters import DeadLetter, DeadLetterSender
 from worker.amqp.outbox import Outbox
 from worker.amqp.publishing import Confirm, Publication
@@ -306,7 +306,7 @@ class Settler:
 
 def _is_cheap_failure(answer: Answer) -> bool:
     """Return whether a job has failed in a way that may have saved its computation. A quiet channel saves none."""
-    return answer.outcome.error is not None and answer.outcome.reason != Reason.NO_COMMON_SIGNAL
+    return answer.outcome.error is not None and answer.outcome.reason not in QUIET_CHANNEL
 
 
 def _suspect_ids(deliveries: Iterable[Delivery]) -> list[str]:

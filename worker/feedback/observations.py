@@ -48,12 +48,9 @@ def observe(production: ModelVersion, theirs: Results, ours: Results, truths: Tr
 
 
 def positions_of(fix: LocatedSample) -> list[Estimate]:
-    """Return a fix's position, and its second position if it is ambiguous."""
-    second = fix.assessment.members.get("second_position")
-    if second is None:
-        return [fix.estimate]
-    position = second["position"]
-    return [fix.estimate, Estimate(position["latitude"], position["longitude"], second["covariance_m2"], None)]
+    """Return a fix's position, and its second position if it is ambiguous, each with its own covariance."""
+    own, second = fix.assessment.estimate, fix.assessment.second
+    return [own] if second is None else [own, second]
 
 
 def score(fix: Estimate, annotation: Annotation) -> Score:

@@ -79,7 +79,7 @@ class Scene(NamedTuple):
 
 def scene_of(recording: JobDataset, index: int, fix: LocatedSample) -> Scene:
     """Measure the receivers in sample number `index` of a job that names them."""
-    receivers, estimate, members = recording.receivers, fix.estimate, fix.assessment.members
+    receivers, estimate, members = recording.receivers, fix.assessment.estimate, fix.assessment.members
     degrees = np.array([estimate[:2], *(receiver.geolocation.coordinates[1::-1] for receiver in receivers)])
     points_m = earth_centred_m(*degrees.T)
     position_m, receivers_m = points_m[0], points_m[1:]
@@ -89,7 +89,7 @@ def scene_of(recording: JobDataset, index: int, fix: LocatedSample) -> Scene:
     levels_db: list[float | None] = [None] * len(receivers)
     powers_db = levels_db
     if recording.arrivals is None:
-        samples = _excerpt(recording, index, members.get("signal", {}).get("start_s", 0.0))
+        samples = _excerpt(recording, index, (members.get("signal") or {}).get("start_s", 0.0))
         is_dead = (samples == samples[:, :1]).all(axis=1)
         # The fix cannot tell distances below its own uncertainty.
         distances_m = np.sqrt(np.square(receivers_m - position_m).sum(axis=1) + sigma_m**2)

@@ -299,6 +299,13 @@ def _read_headers(raw: dict[str, Any]) -> JobHeaders:
     return _validated(values)
 
 
+def _states_radius(value: Any) -> bool:
+    """Return whether a header is a table with `radius_m`, or text that has it."""
+    if isinstance(value, str | bytes | bytearray):
+        return "radius_m" in str(value)
+    return isinstance(value, dict) and "radius_m" in value
+
+
 def _lenient_headers(raw: dict[str, Any]) -> dict[str, Any]:
     """Parse the headers whose invalid values do not fail a job (`LENIENT_HEADERS`).
 
@@ -310,6 +317,8 @@ def _lenient_headers(raw: dict[str, Any]) -> dict[str, Any]:
             header = {name: _plain(name, raw[name])}
             _validated(header)
         except MalformedEnvelope as error:
+            if name == "within" and _states_radius(raw[name]):  # It is ours, and not the publisher's own.
+                raise
             values["unparsed"].append(f"the header `{name}` was ignored: {error.detail}")
         else:
             values |= header

@@ -6,10 +6,11 @@ The rules mirror `heimdall.model.admission`, but apply to a whole contract inste
 from collections.abc import Iterator
 
 from heimdall.geo.wgs84 import distance_m
-from heimdall.model.admission import AREA_TOLERANCE_M, RATE_TOLERANCE, SLOT_TOLERANCE_M, Area
+from heimdall.model.admission import AREA_TOLERANCE_M, SLOT_TOLERANCE_M, Area
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import ReceiverIdsInput
 from heimdall.model.contract.receivers import slot_receivers
+from heimdall.model.requirements import RATE_TOLERANCE
 
 
 def newly_refused(old: ModelContract, new: ModelContract) -> list[str]:

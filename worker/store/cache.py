@@ -38,15 +38,13 @@ class FrontEntry:
 
     Attributes:
         row_key: key of its output row.
-        channels: the channel at each position of the receiver axis, or -1 for an empty position.
         clipped: whether the recording was clipped.
-        silent: channels without a signal.
+        assignment: the assignment of its receivers to the model's rows, as JSON values.
     """
 
     row_key: bytes
-    channels: tuple[int, ...]
     clipped: bool
-    silent: tuple[int, ...] = ()
+    assignment: Any
 
 
 def front_key(scope: bytes, body_digest: bytes, description: bytes, sample: tuple[int, int], index: int) -> bytes:
@@ -109,13 +107,12 @@ class OutputCache:
 
 
 def _write_front(entry: FrontEntry) -> bytes:
-    known = [entry.row_key.hex(), entry.channels, entry.clipped]
-    return orjson.dumps([*known, entry.silent] if entry.silent else known)
+    return orjson.dumps([entry.row_key.hex(), entry.clipped, entry.assignment])
 
 
 def _read_front(value: bytes) -> FrontEntry:
-    key, channels, clipped, *silent = orjson.loads(value)
-    return FrontEntry(bytes.fromhex(key), tuple(channels), clipped, tuple(*silent))
+    key, clipped, assignment = orjson.loads(value)
+    return FrontEntry(bytes.fromhex(key), clipped, assignment)
 
 
 def _write_row(row: Row) -> bytes:

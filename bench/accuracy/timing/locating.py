@@ -13,7 +13,7 @@ from heimdall.geo.receiver_geometry import dilution, directions
 from heimdall.geo.wgs84 import wgs84_to_enu
 from heimdall.jobs.reading import read_sigmf
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
-from heimdall.model.measures import HEARD, UNFAMILIARITY
+from heimdall.model.measurements import Measurements
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
 from heimdall.model.session import OnnxSession, SessionOptions
@@ -86,10 +86,13 @@ def _locate(model: Model, scene: FreshScene) -> ScoredFix:
     offset = np.array(wgs84_to_enu(fix.latitude_deg, fix.longitude_deg, scene.latitude_deg, scene.longitude_deg))
     squared = float(offset.reshape(2) @ np.linalg.solve(fix.covariance_m2, offset.reshape(2)))
     rows, channels = item.rows.occupied
-    hearing = channels[tensors[HEARD][0, rows] > 0]
+    measured = Measurements.unpack({name: tensors[name][0] for name in model.plan.measures}, rows)
+    assert measured is not None
+    assert measured.unfamiliarity is not None
+    hearing = channels[measured.heard]
     places = np.array([recording.receivers[index].geolocation.coordinates[1::-1] for index in hearing.tolist()])
     dop = dilution(directions(fix.latitude_deg, fix.longitude_deg, places))
-    values: dict[str, float | None] = {"poor_geometry": dop, "unfamiliar": float(tensors[UNFAMILIARITY][0, 0])}
+    values: dict[str, float | None] = {"poor_geometry": dop, "unfamiliar": measured.unfamiliarity.score}
     consistency = float(outputs["consistency"][0, 0])
     values["inconsistent"] = consistency if consistency >= 0 else None
     flags = tuple(check.flag for check in model.contract.checks if check.raised(values[check.flag]))

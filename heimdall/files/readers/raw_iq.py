@@ -20,6 +20,8 @@ from heimdall.support.message import Message, joined
 STDIN: Final = "-"
 _SLOWEST: Final = 100.0
 """Lowest plausible sample rate, in hertz. A lower value was probably meant in kilohertz."""
+_RTL_TCP, _RTL_TCP_BYTES = b"RTL0", 12
+"""The start and the size of the header that rtl_tcp sends before its samples."""
 BY_SUFFIX: Final = {
     ".cu8": "cu8",
     ".complex16u": "cu8",
@@ -60,6 +62,8 @@ def open_stdin(options: ReadOptions) -> StoredCapture:
 
 def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOptions, hints: Hints) -> StoredCapture:
     refuse_container(data, title)
+    if data.read(0, min(len(_RTL_TCP), data.size)) == _RTL_TCP:
+        data = data.select([(_RTL_TCP_BYTES, max(data.size - _RTL_TCP_BYTES, 0))])
     rate = hints.sample_rate if options.sample_rate is None else options.sample_rate
     datatype, guess = _datatype(title, options, hints)
     if rate is None or datatype is None:

@@ -1,4 +1,4 @@
-"""Describe how a `contract.json` differs from the embedded contract that it overrides."""
+"""Describe how a `contract.json` differs from the embedded contract that it would override."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -7,36 +7,41 @@ from typing import Any, Final
 import orjson
 from pydantic import ValidationError
 
+from heimdall.errors import ModelRejected
 from heimdall.model.contract.document import ModelContract, parse_contract
 from heimdall.wire.text import printable
 
 _NAMED: Final = 5
-"""Number of differences that are named, so that the warning stays a few lines long."""
+"""Number of differences that are named, so that the error stays a few lines long."""
 _MAX_VALUE: Final = 40
-"""Longest value that is shown, in characters. Golden vectors are far longer."""
+"""Longest value that is shown, in characters."""
 
 
-def override_warning(beside: Path, embedded: bytes) -> str | None:
-    """Return a warning if the contract's file says anything else than the embedded contract.
+def refuse_override(beside: Path, embedded: bytes) -> None:
+    """Raise ModelRejected if a contract's file that nobody has named says anything else than the embedded contract.
 
-    Layout and defaults that are spelt out make no difference. Nor does a file that is not JSON, which is refused later.
+    Layout, defaults that are spelt out, and golden vectors make no difference, because they change no fix. Nor does a
+    file that is not JSON, which is refused later.
     """
     if not embedded:
-        return None
+        return
     try:
         used = _normalised(beside.read_bytes())
     except orjson.JSONDecodeError:
-        return None
+        return
     try:
         differences = list(_differences(used, _normalised(embedded), ()))
     except orjson.JSONDecodeError:
         differences = ["the embedded one is not valid JSON"]
     if not differences:
-        return None
+        return
     more = f", and {len(differences) - _NAMED} more" if len(differences) > _NAMED else ""
-    return printable(
-        f"{beside} is used, but differs from the model's embedded contract: {'; '.join(differences[:_NAMED])}{more}. "
-        "If the file is out of date, remove it"
+    raise ModelRejected(
+        printable(
+            f"{beside} differs from the model's embedded contract: {'; '.join(differences[:_NAMED])}{more}. If the "
+            "file is out of date, remove it. To use it, name it, as in `heimdall model register --contract FILE` or "
+            "Locator(model, contract=FILE)"
+        )
     )
 
 
@@ -44,7 +49,7 @@ def _normalised(text: bytes) -> Any:
     """Parse a contract, and fill in its defaults if it is valid."""
     document = parse_contract(text)
     try:
-        return ModelContract.model_validate(document).model_dump(mode="json")
+        return ModelContract.model_validate(document).model_dump(mode="json", exclude={"golden"})
     except ValidationError:
         return document
 

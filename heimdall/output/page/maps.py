@@ -261,6 +261,8 @@ def _draw(
             drawing.line([ellipse_ring(fix.position, ellipse)], _kind(shape, fix, colour))
         if second := fix.second_position:
             drawing.line([_outline(second)], f"{shape} second")
+        if fix.candidates and len(symbols) == 1:
+            drawing.line([ellipse_ring(each.position, each.ellipse) for each in fix.candidates], f"{shape} second")
     for (name, at), heard in receivers.items():
         drawing.mark(at, _TRIANGLE, "receiver" if heard else "receiver deaf", name)
     for fix, name, colour, _, answer in symbols:
@@ -298,6 +300,7 @@ def _legend(symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Ma
         "● fix": many or not all(is_doubtful(symbol.fix) for symbol in symbols),
         "○ doubtful fix": not many and any(is_doubtful(symbol.fix) for symbol in symbols),
         "◆ second position": not many and any(symbol.fix.second_position for symbol in symbols),
+        "◌ candidate position": len(symbols) == 1 and bool(symbols[0].fix.candidates),
         "\u00d7 true position": not many and any(symbol.truth for symbol in symbols),
         "\u00d7 known site": bool(marks),
         "◌ search area (within)": any(symbol.fix.within for symbol in symbols),

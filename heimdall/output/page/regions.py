@@ -1,35 +1,33 @@
 """Compute the non-elliptical confidence regions of a fix, as contours of the solver's cost function.
 
-The cost is a weighted sum of squared residuals, and an error ellipse is a contour of its linearised form. A result does
-not include the weight that the solver gave each receiver. The weights are therefore estimated, by adjusting them until
-they reproduce the result's covariance. The regions then differ from the ellipses only because of the nonlinear
-geometry.
+An error ellipse is a contour of the cost's linearised form. The regions differ from it only by the nonlinear geometry.
 """
 
 import math
 from collections import defaultdict
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import chi_square_scale
-from heimdall.geo.paths import MEAN_RADIUS_M, SPEED_OF_LIGHT_M_S, earth_centred_m, travel_time_s
-from heimdall.model.propagation import MAX_PRIOR_M, PRIOR_RADII, WITHIN_DEGREES
+from heimdall.geo.paths import MEAN_RADIUS_M, METRES_PER_NS
+from heimdall.geo.range_fit import Ranges
+from heimdall.geo.sites import coordinates_of
+from heimdall.geo.wgs84 import destination, wgs84_to_enu
+from heimdall.model.propagation import MAX_PRIOR_M, PRIOR_RADII, REFLECTION_M, WITHIN_DEGREES
 from heimdall.output.event_data import ellipse_at, ellipse_ring, moved
 from heimdall.output.page.svg_map import crossings
 from heimdall.output.places import Array
-from heimdall.wire.result import Fix
+from heimdall.wire.result import Fix, MeasuredArrival
 
 LEVELS: Final = (0.95, 0.68)
 _FEWEST: Final = 3
 _VISIBLE: Final = 0.3
 """Relative deviation from the error ellipse above which the exact confidence region is drawn."""
-_ROUNDS: Final = 30
-"""Number of iterations for recovering the solver's per-receiver weights from a fix's covariance.
-
-Each iteration roughly halves the remaining error.
-"""
+_ROUNDS: Final = 4
+"""Iterations of scaling the sigmas to the fix's covariance. One is exact, unless the priors matter."""
 _MATCH: Final = 0.2
 """Largest relative mismatch between the axes of a fix's reported error ellipse and a recomputed one.
 
@@ -37,6 +35,8 @@ To draw confidence regions, this module reconstructs the solver's cost function,
 ellipse. A larger mismatch means that the reported ellipse was widened by an effect that the cost function does not
 model.
 """
+_STEP: Final = 1e-4
+"""Step for numerical derivatives, in radii of the network."""
 _FIRST_CELLS: Final = (24, 48)
 """Initial numbers of radial and angular cells in the polar grid around the receivers."""
 _SMOOTH_SIGMAS: Final = 0.3
@@ -64,21 +64,18 @@ def regions_of(fix: Fix) -> list[Region]:
     The list is empty if the ellipses approximate them well, or if the fix did not come from the TDOA solver.
     """
     used = {receiver.id for receiver in fix.receivers_used}
-    arrivals = [
-        arrival for arrival in fix.arrivals if arrival.id in used and arrival.heard and arrival.residual_ns is not None
-    ]
+    arrivals = [arrival for arrival in fix.arrivals if arrival.id in used and arrival.heard and arrival.sigma_ns]
     if len(arrivals) < _FEWEST or fix.path is None or not fix.ellipse.semi_minor_m:
         return []
-    sites = np.array(
-        [(at.latitude, at.longitude, at.altitude_m or 0) for at in (arrival.geolocation for arrival in arrivals)]
-    )
-    residuals_m = 1e-9 * SPEED_OF_LIGHT_M_S * np.array([arrival.residual_ns for arrival in arrivals])
+    if any(arrival.residual_ns is None for arrival in arrivals):
+        return []
+    own = fix.candidates[0] if fix.candidates else fix
     try:
         with np.errstate(all="raise", under="ignore"):
-            cost = _Cost(fix, sites, residuals_m)
+            cost = _Cost(fix, arrivals, np.array(own.covariance_m2))
     except (np.linalg.LinAlgError, FloatingPointError):  # Receivers at one place, or an ellipse of no size.
         return []
-    outline = np.array(ellipse_ring(fix.position, ellipse_at(fix.ellipse, LEVELS[0])))
+    outline = np.array(ellipse_ring(fix.position, ellipse_at(own.ellipse, LEVELS[0])))
     reached = np.sqrt(np.abs(np.square(cost.residuals(*outline.T)).sum(axis=-1) - cost.least) / _rise(LEVELS[0]))
     if not cost.matches or (fix.second_position is None and np.abs(reached - 1).max() < _VISIBLE):
         return []
@@ -92,90 +89,62 @@ def _rise(confidence: float) -> float:
 
 
 class _Cost:
-    """The solver's cost as a sum of squares, with the time of transmission and the height eliminated.
+    """The cost of `Ranges` as a sum of squares over latitude and longitude, with the solver's priors on the position.
 
     Attributes:
         least: the cost at the fix, which is its minimum.
-        matches: whether the fitted weights reproduce the fix's covariance.
+        matches: whether it reproduces the fix's own covariance.
     """
 
-    def __init__(self, fix: Fix, sites: Array, residuals_m: Array) -> None:
+    def __init__(self, fix: Fix, arrivals: Sequence[MeasuredArrival], covariance_m2: Array) -> None:
         assert fix.path is not None
-        self._path, self._sites, at = fix.path, sites, (fix.position.latitude, fix.position.longitude)
-        points = earth_centred_m(sites[:, 0], sites[:, 1])
-        x, y, z = points.mean(axis=0)
-        self.middle = math.degrees(math.atan2(z, math.hypot(x, y))), math.degrees(math.atan2(y, x))
-        self._centre = points.mean(axis=0)
-        self.radius_m = float(np.linalg.norm(points - self._centre, axis=-1).max())
+        self._at, self._height_sigma_m = (fix.position.latitude, fix.position.longitude), fix.path.height_sigma_m or 0.0
+        latitudes, longitudes, altitudes_m = coordinates_of(arrival.geolocation for arrival in arrivals)
+        if fix.path.propagation == "sky":  # It seems to come from the transmitter's mirror image.
+            rises_m = np.full(len(arrivals), 2 * (fix.path.height_m or REFLECTION_M))
+        else:  # Along the ground, a receiver that states no altitude is as high as the transmitter.
+            counts = (altitudes_m != 0) | (fix.path.propagation == "line_of_sight")
+            rises_m = ((fix.path.height_m or 0.0) - altitudes_m) * counts
+        measured_m = METRES_PER_NS * np.array([(arrival.residual_ns, arrival.sigma_ns) for arrival in arrivals]).T
+        self._ranges = Ranges(self._offsets_m(latitudes, longitudes), rises_m, *measured_m)
+        self._centre_m, self.radius_m = self._ranges.centre_m, self._ranges.radius_m
+        self.middle = destination(*self._at, *self._centre_m)
         self.reach_m = min(PRIOR_RADII * self.radius_m, MAX_PRIOR_M)
-        self._step_m = 1e-4 * self.radius_m
-        self._within = fix.within
+        self._step_m, self._within = _STEP * self.radius_m, fix.within
 
-        lengths_m, upwards = self._lengths_m(*at)
-        self._measured_m = lengths_m + residuals_m
-        beside = moved(at, np.full(2, self._step_m), np.array([np.pi / 2, 0]))
-        slopes = np.vstack([(self._lengths_m(*beside)[0] - lengths_m) / self._step_m, upwards]).T
-        self._fit_weights(slopes, np.array(fix.covariance_m2), self.reach_m**-2 + self._circle(*at)[1].item())
-
-        # Other weights than the solver's would move the least cost away from the fix. This shift keeps it there.
-        self._shift = np.zeros(1)
-        here = self.residuals(*at)
-        directions = np.linalg.qr((self.residuals(*beside) - here).T)[0]
+        # The solver widens its covariance by the misfit, and a table by the sigma that it has measured.
+        for _ in range(_ROUNDS):
+            ratio = np.linalg.det(covariance_m2 @ (slopes := self._slopes()) @ slopes.T) ** (1 / 4)
+            self._ranges = self._ranges._replace(sigmas_m=ratio * self._ranges.sigmas_m)
+        slopes, here = self._slopes(), self._terms(np.zeros(2))
+        axes = np.sqrt(np.abs(np.linalg.eigvals(covariance_m2 @ slopes @ slopes.T)))
+        self.matches = bool(np.abs(axes - 1).max() < _MATCH)
+        # The solver's robust weights would move the least cost away from the fix. This shift keeps it there.
+        directions = np.linalg.qr(slopes.T)[0]
         self._shift = directions @ (directions.T @ here)
         self.least = float(np.square(here - self._shift).sum())
 
-    def residuals(self, latitudes: Array | float, longitudes: Array | float) -> Array:
-        """Return the weighted residuals at the given positions, whose squares sum to the cost.
+    def residuals(self, latitudes: Array, longitudes: Array) -> Array:
+        """Return the weighted residuals at the given positions, whose squares sum to the cost."""
+        return np.asarray(self._terms(self._offsets_m(latitudes, longitudes)) - self._shift)
 
-        The last axis holds the terms for the receivers, the height and the position priors.
-        """
-        lengths_m, upwards = self._lengths_m(latitudes, longitudes)
-        share, root = self._weights / self._weights.sum(), np.sqrt(self._weights)
-        misfit, slope = (
-            root * (values - (values @ share)[..., None]) for values in (self._measured_m - lengths_m, upwards)
-        )
-        higher_m = (misfit * slope).sum(-1, keepdims=True) / (np.square(slope).sum(-1, keepdims=True) + self._of_height)
-        outwards = (earth_centred_m(latitudes, longitudes) - self._centre) / self.reach_m
-        of_circle, _ = self._circle(latitudes, longitudes)
-        parts = [misfit - slope * higher_m, higher_m * math.sqrt(self._of_height), outwards, of_circle]
-        return np.asarray(np.concatenate(parts, axis=-1) - self._shift)
+    def _terms(self, positions_m: Array) -> Array:
+        """The last axis holds the terms for the receivers, the height and the priors on the position."""
+        terms = [self._ranges.weighted_residuals(positions_m, self._height_sigma_m)]
+        terms.append((positions_m - self._centre_m) / self.reach_m)
+        if self._within is not None and (centre := self._within.centre) is not None:
+            away_m = positions_m - self._offsets_m(np.array(centre.latitude), np.array(centre.longitude))
+            away_m2 = np.square(away_m).sum(axis=-1, keepdims=True) + self._step_m**2
+            rise = (WITHIN_DEGREES + 2) * np.log1p(away_m2 / (WITHIN_DEGREES * self._within.radius_m**2))
+            terms.append(away_m * np.sqrt(rise / away_m2))
+        return np.concatenate(terms, axis=-1)
 
-    def _circle(self, latitudes: Array | float, longitudes: Array | float) -> tuple[Array, Array]:
-        """Return the residual vector of the search-circle prior (`within`), and that prior's inverse variance."""
-        points = earth_centred_m(latitudes, longitudes)
-        if self._within is None or (centre := self._within.centre) is None:
-            return points[..., :0], np.zeros(1)
-        away_m = points - earth_centred_m(centre.latitude, centre.longitude)
-        away_m2 = np.square(away_m).sum(axis=-1, keepdims=True) + self._step_m**2
-        strength, width_m2 = WITHIN_DEGREES + 2, WITHIN_DEGREES * self._within.radius_m**2
-        return away_m * np.sqrt(strength * np.log1p(away_m2 / width_m2) / away_m2), strength / (width_m2 + away_m2)
+    def _slopes(self) -> Array:
+        """Return the derivatives of the terms at the fix, towards east and north."""
+        return np.asarray(self._terms(self._step_m * np.eye(2)) - self._terms(np.zeros(2))) / self._step_m
 
-    def _lengths_m(self, latitudes: Array | float, longitudes: Array | float) -> tuple[Array, Array]:
-        """Return the path lengths to the receivers in metres, and their derivatives with respect to height."""
-        heights_m = (self._path.height_m or 0.0) + np.array([[0.0], [self._step_m]])
-        place = np.asarray(latitudes)[..., None, None], np.asarray(longitudes)[..., None, None], heights_m
-        propagation = self._path.propagation
-        if propagation in ("sky", "line_of_sight"):
-            both = travel_time_s(place, tuple(self._sites.T), "sky" if propagation == "sky" else "line_of_sight")
-        else:  # Along the ground, a receiver that states no altitude is as high as the transmitter.
-            altitudes_m = np.where(self._sites[:, 2], self._sites[:, 2], heights_m[0])
-            both = travel_time_s(place, (self._sites[:, 0], self._sites[:, 1], altitudes_m))
-        low, high = np.moveaxis(SPEED_OF_LIGHT_M_S * both, -2, 0)
-        return low, (high - low) / self._step_m
-
-    def _fit_weights(self, slopes: Array, covariance_m2: Array, of_place: float) -> None:
-        """Iteratively adjust the receivers' weights until they reproduce the fix's reported covariance."""
-        stated, height_m2 = np.linalg.inv(covariance_m2), max(self._path.height_sigma_m or 0.0, self._step_m) ** 2
-        self._weights, self._of_height = np.full(len(slopes), np.trace(stated)), 1 / height_m2
-        for _ in range(_ROUNDS):
-            rows = slopes - self._weights @ slopes / self._weights.sum()
-            priors = np.diag([of_place, of_place, self._of_height])
-            covariance = np.linalg.inv(rows.T * self._weights @ rows + priors)
-            pulls, present = rows @ covariance[:, :2], np.linalg.inv(covariance[:2, :2])
-            self._weights *= (pulls @ stated * pulls).sum(axis=-1) / (pulls @ present * pulls).sum(axis=-1)
-            self._of_height = max(self._of_height + 1 / height_m2 - 1 / covariance[2, 2], self._of_height / 2)
-        axes = np.sqrt(np.linalg.eigvals(stated @ covariance[:2, :2]).real)
-        self.matches = bool(np.abs(axes - 1).max() < _MATCH)
+    def _offsets_m(self, latitudes: Array, longitudes: Array) -> Array:
+        return np.stack(wgs84_to_enu(*self._at, latitudes, longitudes), axis=-1)
 
 
 def _outlines(cost: _Cost, limit: float) -> list[Array]:

@@ -61,7 +61,10 @@ def test_a_json_job_is_told_all_at_once(builtin):
     """The code is still that of the first fault."""
     error = error_of(builtin, document={"iq_data": [[[0, 0]] * 8] * 3, "rate": 48_000})
     assert error.code is ErrorCode.MALFORMED_METADATA
-    assert unnamed(error, "the fields here are iq_data, ", "sample_rate: ", '"geolocation": {', "time_sigma_ns") == []
+    assert (
+        unnamed(error, "the fields here are iq_data, ", "sample_rate is missing", '"geolocation": {', "time_sigma_ns")
+        == []
+    )
 
 
 def test_a_lone_fault_is_named_once(builtin):
@@ -69,7 +72,7 @@ def test_a_lone_fault_is_named_once(builtin):
     receivers = [{"id": name, "geolocation": POINT} for name in "abc"]
     error = error_of(builtin, RAW | DECLARED | {"heimdall:receivers": receivers})
     assert error.code is ErrorCode.RECEIVER_MISMATCH
-    assert (error.detail.count("time_sigma_ns"), error.errors) == (1, ())
+    assert (error.detail.count("states no time_sigma_ns"), error.errors) == (1, ())
 
 
 def test_what_the_model_does_not_need_is_not_asked_for(tmp_path):

@@ -89,21 +89,14 @@ def test_far_reference_on_short_wave_is_accepted():
     assert run(*COMMAND, f"--at={latitude},{longitude}", "--freq=5M", "--out=clocks.csv").exit_code == 0
 
 
-@pytest.mark.parametrize(
-    ("away_m", "option", "exit_code"),
-    [
-        (240e3, "--freq=98M", 0),
-        (530e3, "--time-sigma=1us", 0),
-        (530e3, "--time-sigma=40ns", 0),
-        (530e3, "--freq=98M", 2),
-    ],
-)
-def test_far_reference_is_refused_only_if_it_cannot_have_been_received(away_m, option, exit_code):
-    """A summit without its height, or a long-wave station without its frequency, only gets a warning."""
+@pytest.mark.parametrize(("away_m", "option"), [(240e3, "--freq=98M"), (530e3, "--time-sigma=1us")])
+def test_reference_beyond_the_horizon_needs_force(away_m, option):
+    """A mistyped digit would move every later fix. A summit without its height looks the same, and gets a warning."""
     write_references(4, STILL + np.array([away_m, 0]))
     latitude, longitude = enu_to_wgs84(*ORIGIN, away_m, 0)
-    ran = run(*COMMAND, f"--at={latitude},{longitude}", option, "--out=clocks.csv")
-    assert (ran.exit_code, "beyond the horizon" in " ".join(ran.stderr.split())) == (exit_code, True)
+    for more, exit_code in [([], 2), (["--force"], 0)]:
+        ran = run(*COMMAND, f"--at={latitude},{longitude}", option, "--out=clocks.csv", *more)
+        assert (ran.exit_code, "beyond the horizon" in " ".join(ran.stderr.split())) == (exit_code, True)
 
 
 def test_references_that_only_one_receiver_detected_are_counted():

@@ -208,10 +208,8 @@ def test_error_for_wrapping_counters_suggests_the_counter_period_option():
 def test_reference_far_beyond_the_radio_horizon_is_rejected():
     """A distant reference is rejected on VHF or with a lost sign, but accepted on long wave or at high altitude."""
     near, far = [receiver("A", latitude=47.3, longitude=2.7)], Point(coordinates=(-2.7, 47.3))
-    assert "408 km from the nearest receiver" in out_of_reach(far, near, 227e6).reason
-    assert "give --freq" in out_of_reach(far, near, None).reason
-    assert all(out_of_reach(far, near, frequency_hz).is_conclusive for frequency_hz in (227e6, None))
-    assert not out_of_reach(Point(coordinates=(8.1, 47.3)), near, None).is_conclusive
+    assert "408 km from the nearest receiver" in out_of_reach(far, near, 227e6)
+    assert "give --freq" in out_of_reach(far, near, None)
     assert out_of_reach(far, near, 77.5e3) is out_of_reach(Point(coordinates=(-2.7, 47.3, 11e3)), near, 1090e6) is None
 
 

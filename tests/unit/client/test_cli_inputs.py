@@ -109,8 +109,8 @@ def test_whitespace_around_an_environment_variable_is_ignored() -> None:
 
 def test_ignored_columns_of_the_receiver_table_are_reported(folder: Path) -> None:
     """The note about ignored columns is printed even if the command fails later."""
-    (folder / "rx.csv").write_text("name,lat,lon,Altitude (ft)\na,45,7,3000\n")
+    (folder / "rx.csv").write_text("name,lat,lon,Clock drift (ns)\na,45,7,3000\n")
     ran = CliRunner().invoke(
         app, ["locate", "iq.cu8", "--receivers", "rx.csv", "--rate", "1M", "--start", "9"], env=NOBODY
     )
-    assert "receiver table rx.csv: columns ignored: Altitude (ft)" in ran.stderr
+    assert "receiver table rx.csv: columns ignored: Clock drift (ns)" in ran.stderr

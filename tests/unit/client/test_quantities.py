@@ -115,16 +115,14 @@ def test_geojson_variants_written_by_gis_tools_are_accepted(tmp_path: Path, capl
     )
 
 
-def test_ignored_calibration_properties_in_geojson_give_a_warning(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    """One warning lists the calibration properties that are ignored in a GeoJSON receiver file.
-
-    In a CSV file, columns with the same names would affect the fix.
-    """
-    stated = {"clock_offset_ns": 900, "Altitude": 300, "clock_drift_ppm": None, "colour": "red"}
-    read_receivers(features(tmp_path / "rx.geojson", *(feature([7.6, 45.0], id=n, properties=stated) for n in "ab")))
-    assert caplog.text.count("properties ignored: clock_offset_ns, Altitude; these are read only from a CSV table") == 1
+def test_properties_in_geojson_are_read_like_the_columns_of_a_table(tmp_path: Path) -> None:
+    """An altitude and a clock error are used, and half a calibration is refused."""
+    stated = {"time_error_ns": 900, "Altitude": 300, "clock_drift_ppm": None, "colour": "red"}
+    path = features(tmp_path / "rx.geojson", *(feature([7.6, 45.0], id=n, properties=stated) for n in "ab"))
+    first, _ = read_receivers(path)
+    assert (first.time_error_ns, first.geolocation.altitude_m) == (900, 300)
+    with pytest.raises(CaptureError, match="no clock_drift_ppm"):
+        read_receivers(features(path, feature([7.6, 45.0], id="a", properties={"clock_offset_ns": 900})))
 
 
 def test_missing_and_malformed_geojson_files_give_different_errors(tmp_path: Path) -> None:

@@ -453,14 +453,14 @@ def test_a_vanished_receiver_is_forgotten_after_a_day():
     assert b'receiver="d"' not in desk.metrics.render()
 
 
-def test_the_warning_names_the_receiver_that_makes_a_job_unfamiliar():
-    """No receiver is named if all of them send noise."""
+def test_a_receiver_that_makes_a_job_unfamiliar_is_named_and_noise_alone_is_refused():
+    """The others still give a fix."""
     (job,) = jobs(1, 0, transmitters=1)
     noise = job[0], np.random.default_rng(0).normal(0, 20, len(job[1])).astype(np.int8).tobytes()
     sound, one, every = (json.loads(a.outcome.body) for a in answers("network", [job, with_fault(job, "noise"), noise]))
     assert "unfamiliar" not in sound["flags"]
-    assert f"; {NAME} stands out (without this receiver, the score is " in one["warnings"][0]["detail"]
-    assert (every["warnings"][0]["code"], "stands out" in every["warnings"][0]["detail"]) == ("unfamiliar", False)
+    assert NAME in one["warnings"][0]["detail"]
+    assert (every["code"], every["reason"]) == ("receiver_mismatch", "out_of_distribution")
 
 
 def test_a_dead_channel_is_left_out_as_if_it_were_absent():
@@ -471,17 +471,16 @@ def test_a_dead_channel_is_left_out_as_if_it_were_absent():
     assert (result["position"], result["flags"]) == (pytest.approx(expected["position"]), expected["flags"])
     assert result["receivers_used"] == expected["receivers_used"]
     assert [entry["id"] for entry in result["receivers_ignored"]] == [NAME]
-    rows, recording = dead.computed.results[0].output.rows, dead.computed.job.spec.recording
-    assigner = version("network").model.plan.assigner
-    assert assigner.restore(recording.receivers, recording.channels, rows.channels, rows.silent) == rows
+    rows = dead.computed.results[0].output.rows
+    assert type(rows).from_json(json.loads(json.dumps(rows.to_json()))) == rows
 
 
-def test_dead_channels_stay_in_golden_vectors_and_where_the_model_needs_them():
-    """Registered models keep reproducing their vectors, and no job is newly refused."""
+def test_dead_channels_stay_in_golden_vectors_but_a_job_of_zeros_is_refused():
+    """Registered models keep reproducing their vectors."""
     (job,) = jobs(1, 0, transmitters=1)
     model = version("network").model
     metadata, body = with_fault(job, "dead")
     golden = model.contract.golden[0].model_copy(update={"sigmf": metadata, "body": b64encode(body).decode()})
     assert model.reproduce(golden)[2].rows.ignored == ()
     (silence,) = answers("network", [(metadata, bytes(len(body)))])
-    assert silence.computed.results[0].output.rows.ignored == ()
+    assert "all samples are zero" in json.loads(silence.outcome.body)["detail"]

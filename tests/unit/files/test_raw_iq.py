@@ -158,7 +158,7 @@ def test_real_recordings_are_read_with_the_right_datatype_and_length(
     recordings: Path, name: str, datatype: str, samples: int
 ) -> None:
     """Real-world files have the expected datatype and length, and the complex ones decode to finite samples."""
-    capture = load(recordings / name, None if "sigmf" in name else RATE).capture
+    capture = load(recordings / name, ReadOptions().beyond_annotations() if "sigmf" in name else RATE).capture
     assert (capture.datatype, capture.length) == (datatype, samples)
     capture.metadata()
     if not datatype.startswith("r"):

@@ -83,10 +83,10 @@ def test_column_names_may_be_written_as_words(tmp_path: Path, caplog: pytest.Log
     """The heading "Time Sigma (ns)" is recognised as `time_sigma_ns`, and unrecognised columns are logged."""
     caplog.set_level("INFO")
     path = tmp_path / "rx.csv"
-    read(path, "Name,Lat,Lon,Time Sigma (ns),Altitude (ft),\na,45,7,100,3000,\n")
+    read(path, "Name,Lat,Lon,Time Sigma (ns),Altitude (ft),Owner\na,45,7,100,3000,\n")
     (only,) = read_receivers(path)
-    assert (only.time_sigma_ns, only.geolocation.coordinates) == (100, (7, 45))
-    assert caplog.messages[-1].endswith("rx.csv: columns ignored: Altitude (ft)")
+    assert (only.time_sigma_ns, only.geolocation.coordinates) == (100, pytest.approx((7, 45, 914.4)))
+    assert caplog.messages[-1].endswith("rx.csv: columns ignored: Owner")
 
 
 @pytest.mark.parametrize(

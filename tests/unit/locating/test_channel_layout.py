@@ -51,44 +51,38 @@ def locate(tmp_path):
     return located
 
 
-def warnings_of(fix):
-    """Return a fix's warnings by code."""
-    return {warning.code: warning.detail for warning in fix.warnings}
-
-
 @pytest.mark.parametrize(
     ("count", "signal"),
     [(3, {}), (3, {"phases": False}), (3, {"width": 0.04, "snr_db": 10}), (3, {"burst": True}), (5, {"width": 0.1})],
 )
-def test_receivers_back_to_back_are_flagged_with_the_cure(locate, count, signal):
-    """The cure gives the right fix, without the warning."""
+def test_receivers_back_to_back_are_refused_with_the_cure(locate, count, signal):
+    """The cure gives the right fix."""
     iq = recordings(true_delays(count), **signal)
-    wrong, right = locate(iq, count), locate(iq.T, count)
-    assert "iq.T.tobytes()" in warnings_of(wrong)["not_interleaved"]
-    assert "inconsistent" in wrong.flags
-    assert "not_interleaved" not in warnings_of(right)
+    with pytest.raises(heimdall.LocalizationError, match=r"iq\.T\.tobytes\(\)"):
+        locate(iq, count)
+    right = locate(iq.T, count)
     assert distance_m(*TRANSMITTER, right.position.latitude, right.position.longitude) < 1000
 
 
 def test_stated_clock_errors_do_not_hide_the_layout(locate):
     """They shift the reported delays off the ramp."""
-    fix = locate(recordings(true_delays(3)), 3, clock_errors_ns=(9000, -4000, 0))
-    assert "not_interleaved" in warnings_of(fix)
+    with pytest.raises(heimdall.LocalizationError, match="back to back"):
+        locate(recordings(true_delays(3)), 3, clock_errors_ns=(9000, -4000, 0))
 
 
-def test_a_transmitter_whose_delays_are_the_ramp_is_not_flagged(locate):
+def test_a_transmitter_whose_delays_are_the_ramp_is_not_refused(locate):
     """Independent receivers differ in phase, which parts of one stream do not."""
-    assert "not_interleaved" not in warnings_of(locate(recordings([2 / 3, 1 / 3, 0]).T, 3))
+    assert len(locate(recordings([2 / 3, 1 / 3, 0]).T, 3).receivers_used) == 3
 
 
 @pytest.mark.parametrize("delays", [[0, 0, 0], [0, 1 / 3, 2 / 3], [0.9, 0.3, 0]])
-def test_receivers_of_equal_phase_are_not_flagged_off_the_ramp(locate, delays):
+def test_receivers_of_equal_phase_are_not_refused_off_the_ramp(locate, delays):
     """The samples of a narrow signal look alike in both layouts, so the delays must decide."""
-    assert "not_interleaved" not in warnings_of(locate(recordings(delays, width=0.04, phases=False).T, 3))
+    assert len(locate(recordings(delays, width=0.04, phases=False).T, 3).receivers_used) == 3
 
 
-def test_receivers_whose_phases_are_nearly_a_third_of_a_turn_apart_are_not_flagged(locate):
+def test_receivers_whose_phases_are_nearly_a_third_of_a_turn_apart_are_not_refused(locate):
     """Their steps are nearly alike, and far from the step over a whole frame."""
     phases = np.exp(1j * np.array([[0], [2 * np.pi / 3 + 0.2], [4 * np.pi / 3 + 0.1]]))
     iq = phases * recordings([2 / 3, 1 / 3, 0], phases=False)
-    assert "not_interleaved" not in warnings_of(locate(iq.T, 3))
+    assert len(locate(iq.T, 3).receivers_used) == 3

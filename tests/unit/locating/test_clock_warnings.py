@@ -39,17 +39,17 @@ def warnings_of(fix):
 @pytest.mark.parametrize(
     ("late_ms", "named"),
     [
-        (0.095, r"birch are at least (\S+) ms late, unless a sky wave"),
-        (-0.095, r"birch are at least (\S+) ms early, unless a sky wave"),
+        (0.095, r"birch are at least (\S+) ms late: .* If a sky wave"),
+        (-0.095, r"birch are at least (\S+) ms early: .* If a sky wave"),
         (-0.07, r"cedar are at least (\S+) ms late relative to those of birch \(either may be wrong\)"),
     ],
 )
 def test_impossible_delays_are_attributed_to_a_receiver_or_a_pair(late_ms, named):
-    """A physically impossible delay gives a warning with a lower bound on the clock offset.
+    """A physically impossible delay is refused, with a lower bound on the clock offset.
 
-    The warning names the faulty receiver if it can be identified, and otherwise the pair of receivers.
+    The error names the faulty receiver if it can be identified, and otherwise the pair of receivers.
     """
-    detail = warnings_of(fix_with_birch_late(late_ms))["clock_offset"]
+    detail = fix_with_birch_late(late_ms)["detail"]
     assert 0 < float(re.search(named, detail)[1]) < abs(late_ms)
     assert "heimdall calibrate" in detail
 
@@ -63,7 +63,7 @@ def test_delay_that_multipath_could_explain_gives_no_clock_warning():
 
 def test_clock_check_is_skipped_for_consistent_fixes():
     """The clock check adds no cost to a job whose delays are consistent."""
-    with patch("heimdall.locating.quality.clock_warnings") as check:
+    with patch("heimdall.locating.quality.impossible_delays") as check:
         fix_with_birch_late(0)
     check.assert_not_called()
 
@@ -71,7 +71,7 @@ def test_clock_check_is_skipped_for_consistent_fixes():
 @pytest.mark.slow
 @pytest.mark.parametrize("late", ["HB9ODP", "JO51xl", "pa0rdt"])
 def test_clock_offset_is_reported_in_real_dcf77_recordings(late):
-    """The warning identifies the receiver whose timestamps were shifted by 3.7 ms."""
+    """The error identifies the receiver whose timestamps were shifted by 3.7 ms."""
     for source in Path(real_data("iq/kiwi-dcf77-2020")).glob("*.sigmf-meta"):
         meta, data = json.loads(source.read_text()), source.with_suffix(".sigmf-data")
         if late in source.name:
@@ -81,5 +81,5 @@ def test_clock_offset_is_reported_in_real_dcf77_recordings(late):
         Path(source.name).write_text(json.dumps(meta))
         Path(data.name).write_bytes(data.read_bytes())
     ran = rooftops.run("locate", "--local", "--json", "--time-sigma=10us", *sorted(Path().glob("*.sigmf-meta")))
-    detail = warnings_of(json.loads(ran.stdout))["clock_offset"]
-    assert 0.5 < float(re.search(rf"{late} are at least (\S+) ms late,", detail)[1]) < 3.7
+    detail = json.loads(ran.stdout)["detail"]
+    assert 0.5 < float(re.search(rf"{late} are at least (\S+) ms late", detail)[1]) < 3.7

@@ -102,11 +102,9 @@ def test_stated_band_and_clock_errors_apply_to_a_loop():
     assert -1e5 <= fix.signal.band_hz[0] < fix.signal.band_hz[1] <= 4e5
 
 
-def test_receiver_that_misses_the_loop_is_left_out():
-    """The other three give the fix."""
-    fix = builtin().request(capture(loop(symbol(52), 64) * [[1], [1], [1], [0]]))
-    assert [receiver.id for receiver in fix.receivers_ignored] == ["rx3"]
-    assert LAYOUT.covered(fix)
+def test_loop_that_only_three_receivers_detect_is_refused():
+    """Quiet receivers of one make look the same, and three delays always fit some position."""
+    assert "add a fourth receiver" in refusal(loop(symbol(52), 64) * [[1], [1], [1], [0]])
 
 
 def test_period_is_judged_by_the_size_of_the_network():

@@ -146,7 +146,8 @@ def test_a_second_receiver_at_a_site_does_not_shrink_the_ellipse():
     """A co-located fourth receiver adds neither accuracy nor the redundancy needed for a consistency check."""
     places_m = [(0, 0), (40e3, 0), (20e3, 35e3)]
     three, four = (
-        builtin().request(stamped(Layout.of(sites_m, (18e3, 12e3)))) for sites_m in (places_m, [*places_m, (2, 0)])
+        builtin().request(stamped(Layout.of(sites_m, (18e3, 12e3), origin=(48.01234, 9.05678))))
+        for sites_m in (places_m, [*places_m, (2, 0)])
     )
     assert four.ellipse.area_m2 == pytest.approx(three.ellipse.area_m2, rel=0.01)
     assert four.quality.notes == ["rx0, rx3 are at the same site, so they count as one receiver", *three.quality.notes]
@@ -155,4 +156,4 @@ def test_a_second_receiver_at_a_site_does_not_shrink_the_ellipse():
 def test_indoor_anchors_metres_apart_count_as_separate_sites():
     """Receivers a few metres apart are distinct sites if their timing is accurate to centimetres."""
     layout = Layout.of([(0, 0), (4, 0), (0, 3), (4, 3)], (1, 2))
-    assert builtin().request(layout.arrivals(layout.ground_m(), sigma_ns=0.1)).quality.notes == []
+    assert "same site" not in str(builtin().request(layout.arrivals(layout.ground_m(), sigma_ns=0.1)).quality.notes)

@@ -7,9 +7,8 @@ import numpy as np
 import pytest
 
 from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
-from heimdall.locating.quality import NOTHING_TO_CHECK, _reason
+from heimdall.locating.checks import NOTHING_TO_CHECK, _reason
 from heimdall.model.contract.checks import Check
-from heimdall.model.measures import HEARD, OUTLIER, UNFAMILIARITY
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load
 from tests.support.runs import located, result_of
@@ -59,7 +58,7 @@ def test_quality_metrics_are_reported_for_unflagged_fixes(tmp_path: Path) -> Non
         (GEOMETRY | {"above": 1e6}, 0.5, None),
         ({"flag": "poor_geometry", "value": "gap_deg", "above": 359.9}, 0.5, None),
         ({"flag": "poor_geometry", "value": "axis_ratio", "above": 1.3}, 0.5, "poor_geometry"),
-        (statistics(200.0, 30.0), 0.5, "unfamiliar"),
+        (statistics(20.0, 30.0), 0.5, "unfamiliar"),
     ],
 )
 def test_quality_metric_beyond_its_threshold_flags_the_fix_with_a_reason(
@@ -115,8 +114,8 @@ def test_cached_model_output_includes_the_values_needed_for_quality_checks(tmp_p
     [job] = located(version, sigmf_message(3))
     row = job.computed.results[0].output.row
     again = _read_row(_write_row(row))
-    assert set(again) == {"position", "uncertainty", "confidence", HEARD, OUTLIER, UNFAMILIARITY}
-    assert all((again[name] == row[name]).all() for name in row)
+    assert set(again) == {"position", "uncertainty", "confidence", *version.model.plan.measures}
+    assert all(np.array_equal(again[name], row[name], equal_nan=True) for name in row)
 
 
 def test_every_statistic_is_finite_for_silence_noise_and_tones() -> None:
@@ -139,7 +138,7 @@ def test_every_statistic_is_finite_for_silence_noise_and_tones() -> None:
         ),
         (GEOMETRY | {"value": "gap_deg"}, "poor geometry of the receivers: the azimuthal gap in degrees "),
         (GEOMETRY | {"value": "axis_ratio", "above": 1.3}, "poor geometry of the receivers: the ellipse's axis ratio "),
-        (statistics(200.0, 30.0), "unlike the training data: the out-of-distribution score is "),
+        (statistics(20.0, 30.0), "unlike the training data: the out-of-distribution score is "),
     ],
 )
 def test_quality_note_names_the_metric_that_failed(tmp_path: Path, check: dict[str, Any], start: str) -> None:

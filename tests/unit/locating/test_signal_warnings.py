@@ -6,10 +6,9 @@ import numpy as np
 import pytest
 
 import heimdall
-from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, causes_of_no_signal, signal_warnings
-from heimdall.model.measures import HEARD, SIGNAL
 from heimdall.simulation import accidents, waveforms
 from heimdall.simulation.situations import Situation, simulate
+from heimdall.wire.warnings import WARNING_TABLE
 
 
 def located(**situation):
@@ -27,7 +26,7 @@ def clip_all_below_full_scale(samples, _):
     ("situation", "code", "text"),
     [
         ({"accident": accidents.lose_samples}, "lost_samples", r"rx\d seems to have lost 3.0 samples"),
-        ({"accident": accidents.copy_recording}, "identical_recordings", r"rx\d, rx\d are identical"),
+        ({"accident": accidents.copy_recording, "receivers": 5}, "identical_recordings", r"rx\d, rx\d are identical"),
         ({"accident": clip_all_below_full_scale}, "clipped_recording", "rx0, rx1, rx2 are clipped"),
         ({"accident": accidents.swap_iq, "receivers": 4}, "iq_swapped", r"swapped at rx\d "),
         ({"waveform": waveforms.lora, "sample_rate_hz": 250e3, "duration_s": 0.06}, "ambiguous_delay", "peaks at rx"),
@@ -42,7 +41,7 @@ def test_each_recording_fault_gives_its_own_warning(situation, code, text):
     fix = located(**situation)
     warnings = {warning.code: warning.detail for warning in fix.warnings}
     assert re.search(text, warnings[code])
-    assert SIGNAL_WARNING_FLAGS[code] in fix.flags
+    assert WARNING_TABLE[code].flag in fix.flags
     assert ("two_transmitters" in warnings) == (code == "two_transmitters")
 
 
@@ -52,8 +51,8 @@ def test_error_mentions_swapped_i_and_q_if_that_prevents_a_fix():
         located(accident=accidents.swap_iq)
 
 
-def test_cached_outputs_from_earlier_releases_are_accepted():
-    """Output rows from earlier releases, which have no fault information, still give the right warnings."""
-    row, names = {HEARD: np.ones(3), SIGNAL: np.array([0, 1, 0, 1, 0, 1])}, dict(enumerate("abc"))
-    assert [code for code, _ in signal_warnings(row, names)] == ["two_transmitters"]
-    assert causes_of_no_signal(row, names) == []
+@pytest.mark.parametrize("count", [3, 4])
+def test_fewer_than_three_distinct_recordings_are_refused(count):
+    """Nothing tells which of two receivers made their one recording."""
+    with pytest.raises(heimdall.LocalizationError, match=r"rx\d, rx\d are identical"):
+        located(accident=accidents.copy_recording, receivers=count)

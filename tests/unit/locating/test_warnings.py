@@ -9,9 +9,9 @@ import pytest
 
 from heimdall.errors import LocalizationError
 from heimdall.local import Locator
-from heimdall.locating.quality import WARNING_FLAGS
 from heimdall.model import receiver_columns
 from heimdall.wire.transmitter import Transmitter
+from heimdall.wire.warnings import WARNING_TABLE
 from tests.support.networks import NS_PER_M, Layout, builtin
 
 LAYOUT = Layout.of([(50e3, 10e3), (0, 60e3), (-30e3, 45e3), (-20e3, -50e3)], (5e3, 0))
@@ -30,7 +30,7 @@ def released():
 def warnings(fix):
     """Return the warning texts by code, asserting that each also appears as a flag and a note for older clients."""
     for warning in fix.warnings:
-        assert WARNING_FLAGS[warning.code] in fix.flags
+        assert WARNING_TABLE[warning.code].flag in [*fix.flags, None]
         assert warning.detail in fix.quality.notes
     return {warning.code: warning.detail for warning in fix.warnings}
 
@@ -87,7 +87,8 @@ def test_ambiguous_second_position_is_reported_with_its_own_ellipses(locator, re
     fix = locator().request(layout.capture(layout.ground_m()), confidence=[0.5, 0.99])
     assert ("second_position" in warnings(fix)) == (fix.second_position is not None) == ambiguous
     both = [fix, fix.second_position] if ambiguous else [fix]
-    assert [layout.error_m(candidate) < 2 * candidate.ellipses[1].semi_major_m for candidate in both].count(True) == 1
+    assert layout.error_m(fix) < fix.ellipses[1].semi_major_m
+    assert min(layout.error_m(each) / each.ellipses[1].semi_major_m for each in both) < 1
     assert all([ellipse.confidence for ellipse in candidate.ellipses] == [0.5, 0.99] for candidate in both)
 
 
@@ -149,13 +150,14 @@ def test_model_that_assumes_a_ground_wave_warns_about_short_wave_or_elevated_tra
     assert aircraft.path is None
 
 
-def test_model_with_fixed_bands_warns_if_another_band_is_requested():
-    """A requested band gives a warning only if it lies outside the model's fixed bands."""
+def test_model_with_fixed_bands_refuses_a_request_for_another_band():
+    """A requested band is refused only if it lies outside the model's fixed bands."""
     capture = LAYOUT.capture(LAYOUT.ground_m())
     within, beside = (replace(capture, transmitter=Transmitter(band_hz=band)) for band in [(0, 500), (5500, 6000)])
     assert released().request(within).position == released().request(capture).position
     assert "transmitter_ignored" not in warnings(released().request(within))
-    assert "the band 5500 to 6000 Hz" in warnings(released().request(beside))["transmitter_ignored"]
+    with pytest.raises(LocalizationError, match="the band 5500 to 6000 Hz"):
+        released().request(beside)
 
 
 def test_detected_second_transmitter_gives_a_warning(monkeypatch):

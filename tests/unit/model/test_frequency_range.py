@@ -1,7 +1,6 @@
 """A contract may state the frequencies for which its model is valid."""
 
 import json
-import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -28,7 +27,7 @@ def test_job_outside_the_range_gets_the_out_of_distribution_warning(tmp_path, fr
     contract = CONTRACT | {"frequency_range_hz": [450e6, 470e6]} | ({} if has_checks else {"checks": []})
     (tmp_path / "contract.json").write_text(json.dumps(contract))
     capture = replace(heimdall.load(EXAMPLES / "scene.sigmf-meta").capture, center_frequency=frequency_hz)
-    fix = heimdall.Locator(shutil.copy(MODEL, tmp_path / "model.onnx")).locate(capture)
+    fix = heimdall.Locator(MODEL, contract=tmp_path / "contract.json").locate(capture)
     expected = f"{frequency_hz / 1e6:g} MHz, but the model is made for 450 to 470 MHz"
     assert ("unfamiliar" in fix.flags) is is_warned
     assert any(warning.code == "unfamiliar" and expected in warning.detail for warning in fix.warnings) is is_warned

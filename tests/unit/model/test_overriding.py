@@ -1,12 +1,14 @@
-"""A `contract.json` beside `model.onnx` wins over the embedded contract, but never silently."""
+"""A `contract.json` beside `model.onnx` that contradicts the embedded contract is refused, unless it is named."""
 
 import json
 import shutil
 
 import pytest
 
-from heimdall.locating.loading import contract_in
+from heimdall.errors import ModelRejected
+from heimdall.locating.loading import contract_in, load_registered
 from heimdall.model.contract.document import METADATA_KEY
+from heimdall.model.session import SessionOptions
 from heimdall.solver import BUILTIN
 from worker.commands.model.inputs import candidate
 from worker.commands.model.onnx_file import read_onnx
@@ -24,23 +26,23 @@ def model_with(tmp_path):
     return write
 
 
-def test_library_and_commands_name_the_difference(model_with, caplog, capsys):
-    """Both use the file, and say which field it changes."""
+def test_library_and_commands_refuse_it_and_name_the_difference(model_with):
+    """A stale file would move every fix."""
     model, expected = model_with(max_batch=3), "embedded contract: max_batch is 3 instead of null."
-    assert contract_in(model).max_batch == 3
-    assert expected in caplog.text
-    with candidate(str(model), None, ""):
-        assert expected in capsys.readouterr().err
+    with pytest.raises(ModelRejected, match=expected):
+        contract_in(model)
+    with pytest.raises(ModelRejected, match=expected), candidate(str(model), None, ""):
+        pass
 
 
-def test_same_contract_in_another_layout_gives_no_warning(model_with, caplog):
-    """A default that is spelt out changes nothing either."""
-    contract_in(model_with(max_batch=None))
-    assert caplog.text == ""
+def test_another_layout_and_other_golden_vectors_are_accepted(model_with):
+    """A default that is spelt out changes no fix either."""
+    assert not contract_in(model_with(max_batch=None, golden=[])).golden
 
 
-def test_contract_that_the_user_names_gives_no_warning(model_with, capsys):
-    """With `--contract`, the replacement is wanted."""
+def test_contract_that_is_named_or_registered_is_used(model_with):
+    """The replacement is wanted then."""
     model = model_with(max_batch=3)
-    with candidate(str(model), model.with_name("contract.json"), ""):
-        assert capsys.readouterr().err == ""
+    with candidate(str(model), model.with_name("contract.json"), "") as found:
+        assert found.contract == model.with_name("contract.json")
+    assert load_registered(model, SessionOptions())[0].contract.max_batch == 3

@@ -1,7 +1,5 @@
 import numpy as np
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.receiver_rows import RowAssigner
@@ -66,15 +64,6 @@ def test_powers_are_computed_only_if_channels_must_be_dropped():
     """Powers are not computed if there is a row for every channel."""
     assigned = assigner().assign((), 2, no_powers)
     assert assigned.channels == (0, 1, -1)
-
-
-@given(st.lists(st.floats(0, 1e6), min_size=1, max_size=8))
-def test_assignment_of_receivers_to_tensor_rows_can_be_restored_from_channel_indices(powers):
-    """A row assignment can be rebuilt from its channel indices without computing the powers again."""
-    names = tuple(receiver(f"r{i}", 7.0 + i / 10, 45.0) for i in range(len(powers)))
-    by_power = assigner(position=CENTROID)
-    assigned = by_power.assign(names, len(powers), lambda: np.asarray(powers))
-    assert by_power.restore(names, len(powers), assigned.channels) == assigned
 
 
 def test_centroid_includes_only_the_receivers_in_use():

@@ -17,6 +17,7 @@ from heimdall.errors import ModelRejected
 from heimdall.jobs.reading import read_sigmf
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.files import file_digest
+from heimdall.model.receiver_rows import ReceiverRows
 from heimdall.support.job_errors import TooFewSamples
 from tests.support.families import NETWORK, RATE
 from tests.support.graphs import record
@@ -113,11 +114,7 @@ def test_receiver_assignment_can_be_restored_from_the_cache(tmp_path):
     """The assignment, including silent receivers, can be rebuilt without reading the samples again."""
     version, heard = loaded(triangulation_model(), tmp_path), recording(6, NETWORK, "full scale", (1, 4))
     _, assigned = located(version, heard)
-    read = read_sigmf(orjson.dumps(heard.sigmf()), heard.body())
-    assert (
-        version.model.plan.assigner.restore(read.receivers, read.channels, assigned.channels, assigned.silent)
-        == assigned
-    )
+    assert ReceiverRows.from_json(orjson.loads(orjson.dumps(assigned.to_json()))) == assigned
 
 
 def test_batched_features_match_unbatched_ones_with_silent_receivers(tmp_path):

@@ -8,7 +8,7 @@ from heimdall.errors import LocalizationError
 from heimdall.geo.paths import refractive_index
 from heimdall.geo.wgs84 import enu_to_wgs84, wgs84_to_enu
 from heimdall.jobs.reading import read_json
-from heimdall.locating import quality
+from heimdall.locating import evidence
 from heimdall.locating.loading import load_model
 from heimdall.model.session import SessionOptions
 from heimdall.solver import BUILTIN
@@ -61,7 +61,7 @@ def test_onnx_solver_matches_scipy_least_squares(
 
     solved = least_squares(misfit, np.ones(3), diff_step=1e-3, jac="3-point")
     covariance = np.linalg.inv(solved.jac.T @ solved.jac) * sigma_m**2
-    monkeypatch.setattr(quality, "allowing_for_hops", lambda fix, *_: fix)  # Skip the multi-hop variance.
+    monkeypatch.setattr(evidence, "allowing_for_hops", lambda fix, *_: fix)  # Skip the multi-hop variance.
     fix = builtin().request(job)
     found = np.ravel(wgs84_to_enu(*layout.truth, fix.position.latitude, fix.position.longitude))
     assert found == pytest.approx(solved.x[:2] * sigma_m, abs=0.03 * sigma_m)

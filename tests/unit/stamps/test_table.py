@@ -149,9 +149,10 @@ def test_altitude_source_and_units_row_are_read(read):
         read(text.replace("[m]", "ft"))
 
 
-@pytest.mark.parametrize(("column", "warned"), [("Altitude (ft)", True), ("height", True), ("rssi_dbm", False)])
-def test_ignored_column_gives_a_warning_only_if_it_may_affect_the_fix(read, caplog, column, warned):
-    """An ignored height column gives a warning, while unrelated columns are mentioned only with `--verbose`."""
+def test_unrelated_column_gives_no_warning(read, caplog):
+    """It is mentioned only with `--verbose`. A height in a unit that cannot be read is refused."""
     caplog.set_level("WARNING")
-    read(TABLE.replace(HEADER, f"{HEADER},{column}"))
-    assert (f"columns ignored: {column}" in caplog.text) == warned
+    read(TABLE.replace(HEADER, f"{HEADER},rssi_dbm"))
+    with pytest.raises(CaptureError, match="cannot be read without a known unit"):
+        read(TABLE.replace(HEADER, f"{HEADER},height_ns"))
+    assert caplog.text == ""

@@ -142,13 +142,13 @@ def test_table_that_corrects_a_gateways_location_changes_no_flag(scatter_ns, fla
 
 
 def test_annotation_of_a_part_of_the_signal_raises_no_flag():
-    """A label on the preamble of the only transmitter gives a warning, but does not discredit the fix."""
+    """A label on the preamble of the only transmitter selects it, and does not discredit the fix."""
     files = record(0)
     for file in files:
         box = {"core:sample_start": 100, "core:sample_count": 500, "core:label": "preamble"}
         amend(file, lambda meta, box=box: meta.update(annotations=[box]))
     (fix,), _ = locate(*files)
-    assert (list(warnings(fix)), "inconsistent" in fix["flags"]) == (["outside_annotation"], False)
+    assert (list(warnings(fix)), "inconsistent" in fix["flags"]) == ([], False)
 
 
 def annotated(count):
@@ -163,15 +163,14 @@ def annotated(count):
     return files
 
 
-def test_signal_outside_the_annotation_is_named_with_advice_that_works():
-    """The warning gives the options that select the marked burst, and `calibrate` gives its own."""
+def test_annotated_burst_is_located_instead_of_a_louder_one():
+    """`--start` overrides the annotation, and the search of a band reads on beyond it."""
     files = annotated(6000)
-    (fix,), _ = locate(*files)
-    advice = warnings(fix)["outside_annotation"].partition(", give ")[2]
-    (fix,), ran = locate(*advice.split(), *files)
+    (fix,), ran = locate(*files)
     assert (error_m(fix, PLACE_M) < 100, warnings(fix), ran.stderr) == (True, {}, "")
-    ran = run("calibrate", "--at", "4500,2500", "--receivers", "rx.csv", "--out", "clocks.csv", *files)
-    assert "give --part 0:0.06" in ran.stderr
+    (other,), _ = locate("--start=0.06", *files)
+    assert error_m(other, (2000, 6000)) < 100
+    assert len(locate("--window-ms=60", *files)[0]) == 2
 
 
 @pytest.mark.parametrize(("count", "options"), [(12000, []), (6000, ["--window-ms=60"])])
@@ -235,7 +234,7 @@ def test_harmless_or_complete_altitudes_stay_quiet(altitudes, ground_m, height):
 
 def coastal_job(altitudes_m, height_m, **fields):
     """Return exact times of arrival from the given height. An altitude of None is not stated, and is really 0."""
-    sites = [(52.013 + 0.02 * math.cos(angle), 4.507 + 0.03 * math.sin(angle)) for angle in (0, 1.4, 2.5, 3.7, 4.9)]
+    sites = [(52.013 + 0.02 * math.cos(angle), 4.507 + 0.03 * math.sin(angle)) for angle in (0.1, 1.4, 2.5, 3.7, 4.9)]
     receivers = []
     for index, (site, altitude_m) in enumerate(zip(sites, altitudes_m, strict=True)):
         flight_s = travel_time_s((52.021, 4.51, height_m), (*site, altitude_m or 0), "line_of_sight")
@@ -376,7 +375,6 @@ COVERS = {
     "timestamps are in their column's unit": ("stamp_unit", lambda: survey(written=lambda ns: f"{ns / 1000:.3f}")),
     "sample clocks do not drift": ("clock_drift", lambda: recorded("--capture=0", *crystals((3, 1, 0), drift=True))),
     "the table's position is right": ("position_overridden", lambda: recorded(*with_positions(600), table="old.csv")),
-    "all of a recording is wanted": ("outside_annotation", lambda: recorded(*annotated(6000))),
     "files are in the table's order": (
         "order_assumed",
         lambda: recorded(*(rooftops.write(f"f{n}", 0, rooftops.samples(0, NAMES[n])) for n in (1, 0, 2, 3, 4))),
@@ -430,4 +428,4 @@ def test_exact_positions_on_a_grid_are_not_flagged(count, codes):
     rows = (f"0,r{n},{1e9 * float(travel_time_s((*INSIDE, 0), (*site, 0))):.1f}\n" for n, site in enumerate(sites))
     Path("log.csv").write_text("transmission,receiver,arrival_ns\n" + "".join(rows))
     (fix,), _ = locate("--arrivals=log.csv", table="grid.csv")
-    assert (list(warnings(fix)), fix["flags"], fix["ellipse"]["semi_major_m"] < 50) == (codes, [], True)
+    assert (list(warnings(fix)), fix["flags"], fix["ellipse"]["semi_major_m"] < 50) == (codes, [], not codes)

@@ -44,7 +44,7 @@ def test_non_contiguous_outputs_round_trip():
 @given(st.binary(max_size=40), st.lists(st.integers(-1, 63), max_size=64), st.booleans())
 def test_front_cache_entry_round_trips(key, channels, clipped):
     """An entry keeps its output key, channel list and clipping flag."""
-    entry = FrontEntry(key, tuple(channels), clipped)
+    entry = FrontEntry(key, clipped, {"channels": channels})
     assert _read_front(_write_front(entry)) == entry
 
 
@@ -67,7 +67,7 @@ def test_different_inputs_have_different_cache_keys():
 
 
 ROW = {"position": np.array([45.0, 7.6], np.float32), "sigma": np.array([0.1], np.float32)}
-ENTRY = FrontEntry(b"r1", (0, -1), clipped=True)
+ENTRY = FrontEntry(b"r1", clipped=True, assignment={"channels": [0, -1]})
 
 
 async def test_stored_entries_are_found(connection):

@@ -92,7 +92,7 @@ async def test_all_worker_operations_work_across_hash_slots(group):
         assert await outcomes.count_suspect("a") == 1
 
         cache = OutputCache(connection, 60)
-        fronts = {row_key(b"", body): FrontEntry(body, (0,), clipped=False) for body in first.values()}
+        fronts = {row_key(b"", body): FrontEntry(body, clipped=False, assignment={}) for body in first.values()}
         await cache.store(fronts, {})
         assert await cache.fronts(list(fronts)) == fronts
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from heimdall.locating.loading import load_model
+from heimdall.locating.loading import load_registered
 from heimdall.model.contract.document import Golden
 from heimdall.model.model import Model, golden_recording
 from heimdall.model.outputs import Estimate, read_second_position
@@ -14,7 +14,8 @@ from worker.rollout.contradiction import difference
 
 def work(order: Line, tell: Tell) -> None:
     """Tell how the fixes differ, for each golden recording that both of the order's model files locate."""
-    production, candidate = (load_model(Path(order[role]), SessionOptions())[0] for role in ("production", "candidate"))
+    paths = Path(order["production"]), Path(order["candidate"])
+    production, candidate = (load_registered(path, SessionOptions())[0] for path in paths)
     for golden in production.contract.golden:
         if golden.tensors is None and (ours := _locate(production, golden)) and (theirs := _locate(candidate, golden)):
             found = difference(ours, theirs)

@@ -16,8 +16,8 @@ from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
 from heimdall.jobs.recording import JobDataset, decode_capture
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
+from heimdall.model.familiarity import Floats, fit
 from heimdall.model.features import FeaturePlan
-from heimdall.model.measures import Floats, fit
 from heimdall.model.receiver_rows import ItemGroup
 from worker.commands.model.inputs import (
     Candidate,

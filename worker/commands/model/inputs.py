@@ -12,14 +12,13 @@ from typing import Any, Final
 import orjson
 from pydantic import ValidationError
 
-from heimdall.commands.common.messages import stderr
 from heimdall.errors import ModelRejected
 from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.addresses import MLFLOW_SCHEMES, names_builtin
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
-from heimdall.model.contract.overriding import override_warning
+from heimdall.model.contract.overriding import refuse_override
 from heimdall.model.files import MODEL_NAME, contract_beside, is_json_file
 from heimdall.solver import BUILTIN
 from heimdall.support.job_errors import JobError
@@ -76,7 +75,7 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     Raises:
         NoSuchModel: the argument names no model, or a file cannot be read.
         NoWeights: the other files cannot be read, or are too large.
-        ModelRejected: the version does not have exactly one ONNX file.
+        ModelRejected: the version does not have exactly one ONNX file, or a contract beside it is out of date.
         Unavailable: the registry does not answer.
     """
     if contract is not None:
@@ -89,8 +88,8 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
         provide = _registered
     with ExitStack() as exits:
         found = exits.enter_context(provide(source, tracking_uri, weights=False))
-        if contract is None:
-            _warn_of_override(found)
+        if contract is None and found.version is None:  # A registered version's contract was chosen before.
+            _refuse_override(found)
         if weights and _has_weights_elsewhere(found.model):  # Only now, as the other files of a run may be large.
             found = exits.enter_context(provide(source, tracking_uri, weights=True))
             whole = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="heimdall-embed-")), MODEL_NAME)
@@ -102,14 +101,15 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
         yield replace(found, contract=contract or found.contract)
 
 
-def _warn_of_override(found: Candidate) -> None:
-    """Warn if a contract's file that the user did not name replaces another contract inside the model."""
+def _refuse_override(found: Candidate) -> None:
+    """Raise ModelRejected if a contract's file that the user did not name would replace another inside the model."""
     if found.contract is None:
         return
-    with suppress(ValueError):  # Each command has its own way to say that this is no model.
+    try:
         embedded = read_onnx(found.model).metadata.get(METADATA_KEY, "").encode()
-        if warning := override_warning(found.contract, embedded):
-            stderr().print(f"warning: {warning}", style="yellow", soft_wrap=True)
+    except ValueError:  # Each command has its own way to say that this is no model.
+        return
+    refuse_override(found.contract, embedded)
 
 
 def _has_weights_elsewhere(model: Path) -> bool:

@@ -10,10 +10,10 @@ from worker.commands.model.inputs import candidate, contract_document
 
 @pytest.mark.parametrize(
     ("name", "is_embedded", "expected"),
-    [("model.onnx", True, "beside"), ("net.onnx", True, "inside"), ("net.onnx", False, "beside")],
+    [("model.onnx", False, "beside"), ("net.onnx", True, "inside"), ("net.onnx", False, "beside")],
 )
 def test_commands_and_library_choose_the_same_contract(tmp_path, name, is_embedded, expected):
-    """`contract.json` applies beside `model.onnx`, and beside any model without an embedded contract."""
+    """`contract.json` applies beside any model without an embedded contract."""
     inside = contract(card={"from": "inside"}) if is_embedded else None
     write(tmp_path, inside=inside, beside=contract(card={"from": "beside"}))
     model = (tmp_path / "model.onnx").rename(tmp_path / name)

@@ -196,7 +196,7 @@ def batch_of(model: Model, recordings: Sequence[SyntheticRecording]) -> tuple[Ba
     for synthetic in recordings:
         try:
             model.admission.check(synthetic.recording)
-            items.append((synthetic.label, model.item(synthetic.recording)))
+            items.append((synthetic.label, model.item(synthetic.recording, as_it_is=True)))
         except JobError as error:
             refused.append((synthetic.label, error))
     longest = max((item.capture.samples.shape[1] for _, item in items), default=model.contract.required_samples)

@@ -1,0 +1,80 @@
+"""The fields of a fix that follow from its position and covariance."""
+
+import math
+from collections.abc import Sequence
+
+import orjson
+
+from heimdall.geo.ellipse import (
+    Covariance,
+    ErrorEllipse,
+    PrincipalAxes,
+    ellipse_members,
+    error_ellipses,
+    principal_axes,
+)
+from heimdall.geo.geojson import FixIdentity, feature_collections, with_candidates
+from heimdall.locating.confidence import default_confidence
+from heimdall.locating.members import FixMembers, Json, encode_members, mark_geojson
+from heimdall.model.outputs import Estimate
+
+
+def uncertainty_members(covariance_m2: Covariance, axes: PrincipalAxes, ellipses: Sequence[ErrorEllipse]) -> FixMembers:
+    """Return the fields that state a covariance, given its axes and ellipses."""
+    written = list(map(ellipse_members, ellipses))
+    return {
+        "covariance_m2": covariance_m2,
+        "uncertainty": {
+            "sigma_x": math.sqrt(covariance_m2[0][0]),
+            "sigma_y": math.sqrt(covariance_m2[1][1]),
+            "theta": axes.theta_deg,
+            "confidence_interval": ellipses[0].confidence,
+        },
+        "ellipse": written[0],
+        "ellipses": written,
+    }
+
+
+def second_members(second: Estimate, confidences: Sequence[float]) -> Json:
+    """Return the field `second_position`."""
+    ellipses = error_ellipses(principal_axes(second.covariance_m2), confidences)
+    return _placed(second) | {"ellipses": list(map(ellipse_members, ellipses))}
+
+
+def candidate_members(candidate: Estimate, confidence: float) -> Json:
+    """Return one entry of the field `candidates`."""
+    (ellipse,) = error_ellipses(principal_axes(candidate.covariance_m2), [confidence])
+    return _placed(candidate) | {"ellipse": ellipse_members(ellipse)}
+
+
+def scaled_members(other: Json, factor: float) -> Json:
+    """Return a candidate or a second position with its covariance multiplied."""
+    (ee, en), (_, nn) = other["covariance_m2"]
+    covariance_m2 = (factor * ee, factor * en), (factor * en, factor * nn)
+    estimate = Estimate(other["position"]["latitude"], other["position"]["longitude"], covariance_m2, None)
+    if "ellipse" in other:
+        return other | candidate_members(estimate, other["ellipse"]["confidence"])
+    return other | second_members(estimate, [ellipse["confidence"] for ellipse in other["ellipses"]])
+
+
+def restate(fix: FixMembers, covariance_m2: Covariance, drawn_as: FixIdentity | None) -> None:
+    """Give a finished fix another covariance, and rewrite all that follows from it or from the position.
+
+    Args:
+        drawn_as: the identity of its GeoJSON features, or None for a compact fix, which has none.
+    """
+    axes = principal_axes(covariance_m2)
+    ellipses = error_ellipses(axes, [ellipse["confidence"] for ellipse in fix["ellipses"]])
+    fix.update(uncertainty_members(covariance_m2, axes, ellipses))
+    fix["confidence"] = default_confidence(axes.sigma_major_m, axes.sigma_minor_m)
+    if drawn_as is not None:
+        position = fix["position"]
+        (collection,) = feature_collections([drawn_as], [position["latitude"]], [position["longitude"]], [ellipses])
+        with_candidates([collection], [fix.get("candidates", ())])
+        fix["geojson"] = orjson.loads(encode_members(collection))
+        mark_geojson(fix)
+
+
+def _placed(estimate: Estimate) -> Json:
+    position = {"latitude": estimate.latitude_deg, "longitude": estimate.longitude_deg}
+    return {"position": position, "covariance_m2": estimate.covariance_m2}

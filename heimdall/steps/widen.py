@@ -1,0 +1,43 @@
+"""Widen a finished fix's ellipse for an error that only the client knows of, such as a sigma that a table refutes."""
+
+from typing import Final
+
+import numpy as np
+
+from heimdall.geo.covering import covering_both
+from heimdall.geo.ellipse import Covariance
+from heimdall.locating.members import FixMembers, Members
+
+_NOTICEABLE: Final = 1.05
+"""Growth of a variance below which a fix is left as it is."""
+
+
+def own_covariance_m2(fix: FixMembers) -> Covariance:
+    """Return a fix's covariance without what the model's doubts have added to it."""
+    candidates = fix.get("candidates")
+    covariance_m2: Covariance = candidates[0]["covariance_m2"] if candidates else fix["covariance_m2"]
+    return covariance_m2
+
+
+def scale_variance(fix: Members, job: Members, factor: float) -> None:
+    """Multiply a fix's own covariance. If it has been widened already, the larger of the two holds, not the product.
+
+    Args:
+        job: the result that the fix belongs to: itself, or its batch.
+    """
+    if factor < _NOTICEABLE:
+        return
+    # Drawing needs geometry libraries, which take a tenth of a second to import.
+    from heimdall.geo.geojson import FixIdentity  # noqa: PLC0415
+    from heimdall.locating.ellipses import restate, scaled_members  # noqa: PLC0415
+
+    (ee, en), (_, nn) = (factor * np.array(own_covariance_m2(fix))).tolist()
+    if candidates := fix.get("candidates"):
+        fix["candidates"] = [scaled_members(candidate, factor) for candidate in candidates]
+    if second := fix.get("second_position"):
+        fix["second_position"] = scaled_members(second, factor)
+    identity = FixIdentity(
+        job["job_id"], fix.get("sample", 0), job["session_id"], job["capture_time"], job["model_version"]
+    )
+    covariance_m2 = covering_both(fix["covariance_m2"], ((ee, en), (en, nn))) if candidates else ((ee, en), (en, nn))
+    restate(fix, covariance_m2, identity if fix["geojson"].get("features") else None)

@@ -12,8 +12,8 @@ def error_m(result: LocalizationResult, truth: tuple[float, float]) -> float:
     return float(geodesic_distance_m(result.position.latitude, result.position.longitude, *truth))
 
 
-def covers(result: LocalizationResult, truth: tuple[float, float], confidence: float) -> bool:
-    """Return whether the error ellipse at the given confidence level contains the true position."""
+def covers(result: LocalizationResult, truth: tuple[float, float], confidence: float, times: float = 1.0) -> bool:
+    """Return whether the error ellipse at the given confidence level, enlarged `times`, contains the true position."""
     offset_m = np.array(wgs84_to_enu(result.position.latitude, result.position.longitude, *truth)).reshape(2)
     squared = offset_m @ np.linalg.solve(np.array(result.covariance_m2), offset_m)
-    return bool(squared <= chi_square_scale(confidence) ** 2)
+    return bool(squared <= (times * chi_square_scale(confidence)) ** 2)

@@ -45,6 +45,7 @@ class Situation:
     Attributes:
         hearing: number of receivers that get the signal, or None for all.
         spacing_m: distance from each receiver to its nearest neighbour.
+        longitudes: the longitude of the network's centre.
         outside: the transmitter's distance from the network's centre, in network radii. None places it inside.
         oscillator_hz: largest local-oscillator offset of a receiver.
         crystal_ppm: largest error of a crystal that drives both a receiver's tuner and its sample clock.
@@ -68,6 +69,7 @@ class Situation:
     receivers: int = 7
     hearing: int | None = None
     spacing_m: tuple[float, float] = (50e3, 150e3)
+    longitudes: tuple[float, float] = (-180.0, 180.0)
     outside: tuple[float, float] | None = None
     frequency_hz: float = 145.5e6
     sample_rate_hz: float = 48_000.0
@@ -108,7 +110,7 @@ class SimulatedCapture:
 def simulate(situation: Situation, rng: np.random.Generator) -> SimulatedCapture:
     """Simulate a capture with random positions, signal and noise."""
     count, rate = situation.receivers, situation.sample_rate_hz
-    origin = rng.uniform(-60, 60), rng.uniform(-180, 180)
+    origin = rng.uniform(-60, 60), rng.uniform(*situation.longitudes)
     sites_m = _sites_m(count, situation.spacing_m, rng)
     latitude, longitude = enu_to_wgs84(*origin, *sites_m.T)
     n_samples, guard = round(situation.duration_s * rate), round(_GUARD_S * rate)

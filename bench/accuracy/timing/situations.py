@@ -10,6 +10,7 @@ import argparse
 import re
 import sys
 import zlib
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -19,6 +20,8 @@ import numpy as np
 import scipy.fft
 
 import heimdall
+from bench.accuracy.timing import mistakes
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.simulation import accidents, accuracy, waveforms
 from heimdall.simulation.situations import SimulatedCapture, Situation, simulate
 from heimdall.wire.job import Arrival
@@ -28,6 +31,10 @@ CARD: Final = Path("docs/builtin-model.md")
 SCENES: Final = 200
 CONFIDENCE: Final = 0.95
 MAX_MISLEADING: Final = 0.1
+WRONG_BEYOND: Final = 3.0
+"""A fix is wrong if the transmitter lies beyond this many times its ellipse."""
+_CORRECT, _FAULTY = "correct jobs", "faulty jobs with four or more receivers"
+MAX_WRONG: Final = {_CORRECT: 0.01, _FAULTY: 0.05}
 MAX_OVER_PLAIN: Final = 2.0
 """The largest acceptable ratio between the median errors of the model and of a plain cross-correlation."""
 _TABLE: Final = re.compile(r"(?<=<!-- situations -->\n).*?(?=<!-- /situations -->)", re.DOTALL)
@@ -42,10 +49,12 @@ _GEOMETRY: Final = frozenset({"poor_geometry", "second_position"})
 
 @dataclass(frozen=True, slots=True)
 class SituationTargets:
-    """A simulated scenario with its accuracy targets. The limit `MAX_MISLEADING` also applies to every scenario.
+    """A simulated scenario with its accuracy targets. The limit `MAX_MISLEADING` also applies to every correct one.
 
     Attributes:
         plain_band_hz: the signal's true band, if the row is compared with a plain correlation in it.
+        mistake: what is done to the scene before it is located.
+        is_faulty: whether the job states something wrong, or leaves out something that matters.
     """
 
     name: str
@@ -58,6 +67,15 @@ class SituationTargets:
     max_warned: float = 1.0
     max_axis_over_error: float = np.inf
     plain_band_hz: tuple[float, float] | None = None
+    mistake: mistakes.Mistake | None = None
+    is_faulty: bool = False
+
+    @property
+    def group(self) -> str | None:
+        """The key of `MAX_WRONG` that applies. Three receivers have no redundancy that would reveal a fault."""
+        if self.is_faulty or self.situation.accident or self.situation.second_transmitter:
+            return _FAULTY if self.situation.receivers > UNAMBIGUOUS_RECEIVERS else None
+        return _CORRECT
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +84,7 @@ class SituationFigures:
 
     Attributes:
         refused: fraction of the scenes that the model rejected.
+        wrong: fraction of the scenes whose fix is wrong, as `WRONG_BEYOND` defines it.
         covered: fraction of fixes whose ellipse contains a transmitter.
         misleading: fraction of fixes that have no flag, although their ellipse contains no transmitter.
         warned: fraction of fixes with a flag or a warning that is not in `_GEOMETRY`.
@@ -81,6 +100,7 @@ class SituationFigures:
     warned: float = np.nan
     axis_m: float = np.nan
     plain_m: float = np.nan
+    wrong: float = 0.0
 
     def missed(self, row: SituationTargets) -> list[str]:
         """Names of the figures that miss their targets."""
@@ -89,7 +109,7 @@ class SituationFigures:
             "flagged": self.flagged > row.max_flagged,
             "covered": self.covered < row.min_covered,
             "refused": not row.min_refused <= self.refused <= row.max_refused,
-            "misleading": self.misleading > MAX_MISLEADING,
+            "misleading": self.misleading > MAX_MISLEADING and not row.is_faulty,
             "warned": self.warned > row.max_warned,
             "axis": self.axis_m > row.max_axis_over_error * self.median_m,
             "plain": self.median_m > MAX_OVER_PLAIN * self.plain_m,
@@ -118,6 +138,16 @@ def _signal(waveform: waveforms.Waveform, frequency_hz: float, rate_hz: float, d
 def _ordinary(name: str, situation: Situation, plain_band_hz: tuple[float, float] | None = None) -> SituationTargets:
     """Build the accuracy targets for a signal that must be located without warnings or an oversized ellipse."""
     return SituationTargets(name, situation, max_warned=0.1, max_axis_over_error=6, plain_band_hz=plain_band_hz)
+
+
+def _faulty(
+    name: str, situation: Situation, mistake: mistakes.Mistake | None, counts: Sequence[int] = (7, 4)
+) -> list[SituationTargets]:
+    """Build the rows of a faulty job, which may be refused. They count towards `MAX_WRONG`."""
+    return [
+        SituationTargets(name, replace(situation, receivers=count), max_refused=1, mistake=mistake, is_faulty=True)
+        for count in counts
+    ]
 
 
 _THREE: Final = Situation(receivers=3)
@@ -171,7 +201,30 @@ SIGNALS: Final = (
     SituationTargets("one recording twice", replace(_THREE, accident=accidents.copy_recording), max_refused=1),
     SituationTargets("I and Q swapped at one", replace(_THREE, accident=accidents.swap_iq), max_refused=1),
 )
-ROWS: Final = (*CONDITIONS, *SIGNALS)
+_CITY: Final = Situation(spacing_m=(8e3, 25e3), duration_s=0.1)
+_ROOM: Final = replace(_CITY, spacing_m=(4, 8), clock_sigma_ns=0.3)
+_QUIET: Final = replace(_CITY, hearing=0, duration_s=0.5)
+_LOCAL_SKY: Final = replace(_SKY, spacing_m=(20e3, 50e3), outside=(5, 20), duration_s=0.5)
+DOUBTS: Final = (
+    *(SituationTargets("1 to 3 radii outside", replace(_CITY, receivers=count, outside=(1, 3))) for count in (4, 3)),
+    *(SituationTargets("10 to 40 radii outside", replace(_CITY, receivers=n, outside=(10, 40))) for n in (7, 4, 3)),
+    *_faulty("one wrong clock", _CITY, mistakes.one_wrong_clock, (7, 5, 4, 3)),
+    *_faulty("two wrong clocks", _CITY, mistakes.two_wrong_clocks, (7, 5)),
+    *_faulty("one receiver misplaced", _CITY, mistakes.misplaced_receiver, (5, 4)),
+    *_faulty("latitude and longitude swapped", replace(_CITY, longitudes=(65, 85)), mistakes.swapped_coordinates),
+    *_faulty("coordinates with two decimals", _CITY, mistakes.rounded_coordinates),
+    *_faulty("anchors on a ceiling, no heights", _ROOM, mistakes.under_a_ceiling),
+    *_faulty("aircraft without a height", _CITY, mistakes.in_flight, (7, 5, 4)),
+    *_faulty("receivers without altitudes", _CITY, mistakes.without_altitudes),
+    *_faulty("sky wave at a small network", _LOCAL_SKY, None),
+    *_faulty("timestamps in a wrong unit", _CITY, mistakes.stamps_in_a_wrong_unit, (4,)),
+    *_faulty("samples back to back", _CITY, mistakes.back_to_back, (4,)),
+    *_faulty("floats declared as integers", _CITY, mistakes.floats_as_integers, (4,)),
+    *_faulty("wrong byte order", _CITY, mistakes.wrong_byte_order, (4,)),
+    *_faulty("all samples zero", _CITY, mistakes.all_zero, (4,)),
+    *_faulty("periodic interference alone", _QUIET, mistakes.own_pattern, (4, 3)),
+)
+ROWS: Final = (*CONDITIONS, *SIGNALS, *DOUBTS)
 
 
 class _Fix(NamedTuple):
@@ -181,15 +234,16 @@ class _Fix(NamedTuple):
     flagged: bool
     warned: bool
     plain_m: float
+    wrong: bool
 
 
 def measure(row: SituationTargets, scenes: int, seed: int = 0) -> SituationFigures:
     """Simulate and locate the recordings of one scenario, and return the accuracy of the fixes."""
     rng = np.random.default_rng([seed, zlib.crc32(row.name.encode()), row.situation.receivers])
-    fixes = [fix for _ in range(scenes) if (fix := _locate(simulate(row.situation, rng), row.plain_band_hz))]
+    fixes = [fix for _ in range(scenes) if (fix := _locate(simulate(row.situation, rng), row, rng))]
     if not fixes:
         return SituationFigures(refused=1.0)
-    error_m, axis_m, covered, flagged, warned, plain_m = np.array(fixes).T
+    error_m, axis_m, covered, flagged, warned, plain_m, wrong = np.array(fixes).T
     return SituationFigures(
         refused=(scenes - len(fixes)) / scenes,
         median_m=np.median(error_m),
@@ -199,15 +253,16 @@ def measure(row: SituationTargets, scenes: int, seed: int = 0) -> SituationFigur
         warned=warned.mean(),
         axis_m=np.median(axis_m),
         plain_m=np.median(plain_m),
+        wrong=wrong.sum() / scenes,
     )
 
 
-def _locate(scene: SimulatedCapture, plain_band_hz: tuple[float, float] | None) -> _Fix | None:
+def _locate(scene: SimulatedCapture, row: SituationTargets, rng: np.random.Generator) -> _Fix | None:
     """Locate and score a scene. Returns None if the model rejects it."""
     try:
-        result = heimdall.locate(scene.capture, confidence=CONFIDENCE)
+        result = heimdall.locate(row.mistake(scene, rng) if row.mistake else scene.capture, confidence=CONFIDENCE)
     except heimdall.LocalizationError as error:
-        if error.reason is None:
+        if error.reason is None and row.group == _CORRECT:
             raise
         return None
     return _Fix(
@@ -216,7 +271,8 @@ def _locate(scene: SimulatedCapture, plain_band_hz: tuple[float, float] | None) 
         covered=any(accuracy.covers(result, truth, CONFIDENCE) for truth in scene.transmitters),
         flagged=not _NO_DOUBT.issuperset(result.flags),
         warned=bool({*result.flags, *(warning.code for warning in result.warnings)} - _NO_DOUBT - _GEOMETRY),
-        plain_m=_plain_error_m(scene, plain_band_hz) if plain_band_hz else np.nan,
+        plain_m=_plain_error_m(scene, row.plain_band_hz) if row.plain_band_hz else np.nan,
+        wrong=not any(accuracy.covers(result, truth, CONFIDENCE, WRONG_BEYOND) for truth in scene.transmitters),
     )
 
 
@@ -246,7 +302,7 @@ def _length(metres: float) -> str:
 
 def _line(row: SituationTargets, figures: SituationFigures) -> str:
     median = _length(figures.median_m) + (f" (plain: {_length(figures.plain_m)})" if row.plain_band_hz else "")
-    shares = (figures.covered, figures.flagged, figures.warned, figures.misleading)
+    shares = (figures.covered, figures.flagged, figures.warned, figures.misleading, figures.wrong)
     cells = [median, _length(figures.axis_m), *(f"{share:.1%}" for share in shares)]
     cells = [""] * len(cells) if figures.refused == 1 else cells
     return f"|{row.name}|{row.situation.receivers}|{figures.refused:.1%}|{'|'.join(cells)}|"
@@ -259,16 +315,25 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--scenes", type=int, default=SCENES, help="per row (default: %(default)s)")
     parser.add_argument("--card", type=Path, default=CARD, help="written if all rows run with the default of scenes")
     given = parser.parse_args(argv)
-    heads = ("receivers", "refused", "median error", "median semi-axis", "covered", "flagged", "warned", "misleading")
+    shares = ("covered", "flagged", "warned", "misleading", "wrong")
+    heads = ("receivers", "refused", "median error", "median semi-axis", *shares)
     lines = [f"|situation|{'|'.join(heads)}|", "|---|" + "--:|" * len(heads)]
     print(*lines, sep="\n")
     failed = False
+    wrong: dict[str | None, list[float]] = defaultdict(list)
     for row in ROWS:
         if not given.names or any(name in row.name for name in given.names):
             figures = measure(row, given.scenes)
             lines.append(_line(row, figures))
             print(lines[-1], *(f"MISSED: {name}" for name in figures.missed(row)), flush=True)
             failed |= bool(figures.missed(row))
+            wrong[row.group].append(figures.wrong)
+    for group in filter(None, wrong):
+        limit = MAX_WRONG[group]
+        count, jobs = round(sum(wrong[group]) * given.scenes), len(wrong[group]) * given.scenes
+        lines += ["", f"Of {jobs:,} {group}, {count} got a wrong fix ({count / jobs:.1%})."]
+        print(lines[-1], *["MISSED: wrong"] * (count > limit * jobs))
+        failed |= count > limit * jobs
     if not given.names and given.scenes == SCENES:
         given.card.write_text(_TABLE.sub("\n".join(["", *lines, "", ""]), given.card.read_text("utf-8")), "utf-8")
         print(f"written: {given.card}")

@@ -22,7 +22,7 @@ def test_built_in_model_meets_its_accuracy_targets(row):
     """
     figures = measure(row, SCENES)
     assert not {"median", "refused"} & set(figures.missed(row))
-    if figures.refused < 1:
+    if figures.refused < 1 and not row.is_faulty:
         assert figures.flagged <= row.max_flagged + 1 / SCENES
         assert figures.covered >= row.min_covered - 1 / SCENES
         assert figures.misleading <= situations.MAX_MISLEADING + 1 / SCENES

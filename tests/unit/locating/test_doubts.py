@@ -1,0 +1,102 @@
+"""A doubt is repaired, refused or covered by the ellipse, and every warning is in the one table."""
+
+import ast
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import heimdall
+from bench.accuracy.timing import mistakes
+from bench.accuracy.timing.situations import DOUBTS, measure
+from heimdall.simulation import accuracy
+from heimdall.simulation.situations import Situation, simulate
+from heimdall.wire.warnings import WARNING_TABLE, WarningCode
+from tests.support.networks import Layout, builtin
+
+CITY = Situation(receivers=4, spacing_m=(8e3, 25e3), duration_s=0.1)
+ORIGIN = 48.01234, 9.05678
+IN_A_LINE = Layout.of([(0, 0), (10e3, 0), (25e3, 0), (40e3, 0)], (15e3, -9e3), ORIGIN)
+
+
+def test_every_warning_is_in_the_table():
+    """The manual's page and the flags are made from it."""
+    assert set(WARNING_TABLE) == set(WarningCode)
+
+
+def test_no_warning_is_built_from_a_bare_string():
+    """Such a code would bypass the table."""
+    for file in Path(heimdall.__file__).parent.rglob("*.py"):
+        for call in ast.walk(ast.parse(file.read_text("utf-8"))):
+            if isinstance(call, ast.Call) and getattr(call.func, "id", "") == "FixWarning":
+                assert not any(isinstance(each.value, ast.Constant) for each in call.keywords if each.arg == "code")
+
+
+@pytest.mark.parametrize("row", [row for row in DOUBTS if row.group], ids=lambda row: row.name)
+def test_few_fixes_are_wrong(row):
+    """Without the widening, most of these rows are wrong in more than half of their scenes."""
+    assert measure(row, 12, seed=5).wrong <= 0.25
+
+
+def test_ellipse_covers_a_second_position_and_each_candidate_keeps_its_own():
+    """Receivers in a line cannot tell its two sides apart."""
+    fix = builtin().request(IN_A_LINE.arrivals(IN_A_LINE.ground_m()))
+    assert IN_A_LINE.covered(fix)
+    expected = [fix.position.latitude, fix.second_position.position.latitude]
+    assert [candidate.position.latitude for candidate in fix.candidates] == pytest.approx(expected)
+    assert max(candidate.ellipse.semi_major_m for candidate in fix.candidates) < fix.ellipse.semi_major_m / 50
+    assert "to shrink it" in {warning.code: warning.detail for warning in fix.warnings}["second_position"]
+    assert len(fix.geojson["features"]) == 1 + len(fix.ellipses) + len(fix.candidates)
+
+
+def test_search_area_rules_a_candidate_out():
+    """The fix is then as small as an undoubted one."""
+    fix = builtin().request(IN_A_LINE.arrivals(IN_A_LINE.ground_m()), within=(*IN_A_LINE.truth, 5e3))
+    assert (fix.candidates, fix.ellipse.semi_major_m < 300, IN_A_LINE.covered(fix)) == ([], True, True)
+
+
+@pytest.mark.parametrize(
+    ("mistake", "cause"),
+    [
+        (mistakes.back_to_back, "back to back"),
+        (mistakes.floats_as_integers, "cf32_le"),
+        (mistakes.wrong_byte_order, "other byte order"),
+        (mistakes.all_zero, "zero"),
+        (mistakes.stamps_in_a_wrong_unit, "unit"),
+    ],
+)
+def test_input_without_a_meaningful_position_is_refused_with_its_cause(mistake, cause):
+    """The same scene without the mistake is located."""
+    rng = np.random.default_rng(1)
+    scene = simulate(CITY, rng)
+    assert accuracy.covers(heimdall.locate(scene.capture), scene.transmitters[0], 0.999)
+    with pytest.raises(heimdall.LocalizationError, match=cause):
+        heimdall.locate(mistake(scene, rng))
+
+
+def test_periodic_interference_without_a_delay_is_refused():
+    """It would be located at the point that is equally far from all receivers."""
+    rng = np.random.default_rng(1)
+    for _ in range(15):
+        with pytest.raises(heimdall.LocalizationError):
+            heimdall.locate(mistakes.own_pattern(simulate(replace(CITY, hearing=0, duration_s=0.5), rng), rng))
+
+
+def test_swapped_receiver_is_left_out_or_refused_by_name():
+    """Three others are needed."""
+    rng, asia = np.random.default_rng(1), replace(CITY, longitudes=(65, 85))
+    fix = heimdall.locate(mistakes.swapped_coordinates(simulate(asia, rng), rng))
+    assert [(each.id, "swapped" in each.reason) for each in fix.receivers_ignored] == [("rx0", True)]
+    with pytest.raises(heimdall.LocalizationError, match=r"rx0: .* swapped"):
+        heimdall.locate(mistakes.swapped_coordinates(simulate(replace(asia, receivers=3), rng), rng))
+
+
+def test_header_of_rtl_tcp_is_not_read_as_samples(tmp_path):
+    """It would make that receiver six samples late."""
+    samples = np.random.default_rng(0).integers(0, 256, 2000, np.uint8).tobytes()
+    (tmp_path / "plain.cu8").write_bytes(samples)
+    (tmp_path / "tcp.cu8").write_bytes(b"RTL0\0\0\0\5\0\0\0\x1d" + samples)
+    reading = heimdall.ReadOptions(sample_rate=1e6)
+    plain, tcp = (heimdall.load(tmp_path / name, reading).capture.array() for name in ("plain.cu8", "tcp.cu8"))
+    np.testing.assert_array_equal(tcp, plain)

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 
 import orjson
 from fastapi import APIRouter, FastAPI, Header, Path, Query, Request, Response
-from fastapi.responses import HTMLResponse, RedirectResponse, StreamingResponse
+from fastapi.responses import StreamingResponse
 from fastapi.routing import APIRoute
 from starlette.middleware.cors import CORSMiddleware
 from starlette.types import ASGIApp
@@ -18,6 +18,7 @@ from heimdall.gateway.metrics import CONTENT_TYPE, CountResponses
 from heimdall.gateway.problems import GatewayProblem, add_handlers
 from heimdall.gateway.service import Gateway
 from heimdall.gateway.submission import TRACE_HEADERS
+from heimdall.gateway.swagger import add_swagger_ui
 from heimdall.gateway.tokens import Role
 from heimdall.support.http_server import Guard
 from heimdall.wire.job import JSON_CONTENT_TYPE, SessionId
@@ -81,6 +82,7 @@ def make_app(gateway: Gateway) -> ASGIApp:
     _add_outcomes(app, gateway)
     _add_model(app, gateway)
     _add_operation(app, gateway)
+    add_swagger_ui(app)
     add_handlers(app)
     _add_description(app, secured=options.tokens is not None)
     served: ASGIApp = app  # Wrapped, because FastAPI would answer unexpected errors outside of its middlewares.
@@ -111,14 +113,6 @@ def _add_description(app: FastAPI, *, secured: bool) -> None:
         if not document:
             document.append(openapi.describe(app, secured=secured))
         return document[0]
-
-    @app.get("/", include_in_schema=False)
-    async def root() -> Response:
-        return RedirectResponse("docs")  # Relative, because a proxy may add a prefix to the path.
-
-    @app.get("/docs", response_class=HTMLResponse, include_in_schema=False)
-    async def docs() -> str:
-        return openapi.reference_page(app.openapi())
 
     app.openapi = described  # type: ignore[method-assign]  # FastAPI's documented way to extend the schema.
 

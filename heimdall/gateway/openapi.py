@@ -1,8 +1,8 @@
-"""Complete the OpenAPI document with the parts that FastAPI cannot derive, and render it as HTML for `/docs`."""
+"""Complete the OpenAPI document with the parts that FastAPI cannot derive."""
 
-from html import escape
 from typing import Any, Final
 
+import orjson
 from fastapi import FastAPI
 from fastapi.openapi.utils import get_openapi
 from pydantic import BaseModel
@@ -18,6 +18,7 @@ from heimdall.wire.result import BatchResult, LocalizationResult
 
 SECURED: Final[dict[str, Any]] = {"security": [{"bearer": []}]}
 """The OpenAPI security requirement for routes that need a bearer token."""
+_BEARER: Final = {"type": "http", "scheme": "bearer", "description": "One of the gateway's tokens."}
 _REF: Final = "#/components/schemas/"
 _WIRE: Final[tuple[type[BaseModel], ...]] = (
     BatchResult,
@@ -38,41 +39,25 @@ _HEALTH: Final = {
         **{name: {"type": "string"} for name in ("service", "version", "timestamp")},
     },
 }
+_FILE: Final = {"type": "string", "format": "binary"}
 _FORM: Final = {
-    "oneOf": [
-        {
-            "type": "object",
-            "required": ["metadata", "dataset"],
-            "properties": {
-                "metadata": {"type": "string", "description": "The recording's SigMF metadata, as JSON."},
-                "dataset": {
-                    "type": "string",
-                    "format": "binary",
-                    "description": "The recording's SigMF dataset (the samples).",
-                },
-            },
-            "additionalProperties": False,
+    "type": "object",
+    "description": "Either `metadata` and `dataset`, or `file` with an optional `receivers`.",
+    "properties": {
+        "metadata": _FILE | {"description": "The recording's SigMF metadata, as JSON. Send it with `dataset`."},
+        "dataset": _FILE | {"description": "The recording's SigMF dataset (the samples)."},
+        "file": {
+            "type": "array",
+            "minItems": 1,
+            "items": _FILE,
+            "description": "Instead of those two: the files of one recording, in a format of `heimdall formats`.",
         },
-        {
-            "type": "object",
-            "required": ["file"],
-            "properties": {
-                "file": {
-                    "type": "array",
-                    "minItems": 1,
-                    "items": {"type": "string", "format": "binary"},
-                    "description": "The files of one recording, in any format that `heimdall formats` lists.",
-                },
-                "receivers": {
-                    "type": "string",
-                    "format": "binary",
-                    "description": "The receiver table, as CSV or GeoJSON. An alternative to `rx`.",
-                },
-            },
-            "additionalProperties": False,
-        },
-    ]
+        "receivers": _FILE | {"description": "With `file`: the receiver table, as CSV or GeoJSON, instead of `rx`."},
+    },
+    "additionalProperties": False,
+    "oneOf": [{"required": ["metadata", "dataset"]}, {"required": ["file"]}],
 }
+"""The body of an upload. Swagger UI shows fields only for `properties` at the top level."""
 ID_PATTERN: Final = f"^{JOB_ID.pattern}$"
 """Pattern of job ids."""
 _KEY: Final = {
@@ -84,7 +69,29 @@ _KEY: Final = {
     "schema": {"type": "string", "pattern": f'^({JOB_ID.pattern}|"{JOB_ID.pattern}")$'},
 }
 _IQ: Final = [[0.51, 0.02], [0.43, 0.29], [0.2, 0.47], [-0.09, 0.5]]
-_EXAMPLES: Final = {"JsonJob": {"iq_data": _IQ, "sample_rate": 48000}, "JsonBatch": {"iq_samples": [_IQ, _IQ]}}
+_ARRIVALS: Final = [
+    {"id": name, "geolocation": {"type": "Point", "coordinates": at}, "arrival_ns": arrival_ns, "time_sigma_ns": 50}
+    for name, at, arrival_ns in (
+        ("Venaria", [7.625, 45.135], 28932),
+        ("Settimo", [7.77, 45.138], 33492),
+        ("Moncalieri", [7.685, 45.0], 25950),
+        ("Rivoli", [7.52, 45.07], 43606),
+        ("Chieri", [7.823, 45.012], 41937),
+    )
+]
+"""The travel times from 45.07° N 7.686° E. They are small numbers, because JavaScript would round Unix nanoseconds."""
+_FORM_ONLY: Final = "This shows only the form of the body. A model needs hundreds of pairs of I and Q, or more."
+_EXAMPLES: Final = {
+    "JsonJob": {
+        "arrivals": {
+            "summary": "Times of arrival",
+            "description": "A transmitter in the centre of Turin. The built-in model of `heimdall up` locates it.",
+            "value": {"receivers": _ARRIVALS, "session_id": "example"},
+        },
+        "iq": {"summary": "IQ samples", "description": _FORM_ONLY, "value": {"iq_data": _IQ, "sample_rate": 48000}},
+    },
+    "JsonBatch": {"iq": {"summary": "IQ samples", "description": _FORM_ONLY, "value": {"iq_samples": [_IQ, _IQ]}}},
+}
 _TEXTS: Final = {
     400: "The request is not valid",
     401: "A valid bearer token is required",
@@ -101,19 +108,6 @@ _TEXTS: Final = {
     503: TABLE["unavailable"].title,
     504: "No reply in time",
 }
-_PAGE: Final = """<!doctype html>
-<html lang="en"><meta charset="utf-8"><title>{title}</title>
-<style>
-body {{ font: 1rem/1.5 system-ui, sans-serif; max-width: 60rem; margin: 2rem auto; padding: 0 1rem }}
-h2 {{ font-family: ui-monospace, monospace; font-size: 1rem; margin: 2rem 0 0.5rem }}
-td {{ padding-right: 1.5rem; vertical-align: top }} pre {{ background: #f4f6f8; padding: 0.5rem; overflow: auto }}
-</style>
-<h1>{title} {version}</h1>
-<p>{description}</p>
-<p>For programs: <a href="openapi.json">openapi.json</a>.</p>
-{operations}
-</html>
-"""
 
 
 def ref(name: str) -> dict[str, Any]:
@@ -150,18 +144,25 @@ def health_answers() -> dict[int | str, Any]:
 def job(schema: str) -> dict[str, Any]:
     """Describe the parameters and the request body of a job submission."""
     either = {"anyOf": [ref(schema), ref("Arrivals")]} if schema == "JsonJob" else ref(schema)
-    json = {"schema": either, "example": _EXAMPLES[schema]}
+    json = {"schema": either, "examples": _EXAMPLES[schema]}
     content = {JSON_CONTENT_TYPE: json, "multipart/form-data": {"schema": _FORM}}
     return {"parameters": [*_query(), _KEY], "requestBody": {"required": True, "content": content}} | SECURED
 
 
 def _query() -> list[dict[str, Any]]:
     """Describe the fields of `JobQuery` as OpenAPI query parameters."""
-    properties = JobQuery.model_json_schema()["properties"]
-    return [
-        {"name": name, "in": "query", "description": schema.pop("description"), "schema": schema}
-        for name, schema in properties.items()
-    ]
+    return [_parameter(name, schema) for name, schema in JobQuery.model_json_schema()["properties"].items()]
+
+
+def _parameter(name: str, schema: dict[str, Any]) -> dict[str, Any]:
+    """Describe a query parameter, with its default only in words.
+
+    Swagger UI would send the default, which is not the same as leaving it out: `start_s` is refused without a file.
+    """
+    description, default = schema.pop("description"), schema.pop("default", None)
+    if default not in (None, []):
+        description += f" Default: `{orjson.dumps(default).decode()}`."
+    return {"name": name, "in": "query", "description": description, "schema": schema}
 
 
 def optional_body(schema: str) -> dict[str, Any]:
@@ -179,7 +180,7 @@ def describe(app: FastAPI, *, secured: bool) -> dict[str, Any]:
         for operation in path.values():
             _correct(operation, secured=secured)
     if secured:
-        components["securitySchemes"] = {"bearer": {"type": "http", "scheme": "bearer"}}
+        components["securitySchemes"] = {"bearer": _BEARER}
     for unused in ("HTTPValidationError", "ValidationError"):
         components["schemas"].pop(unused, None)
     return document
@@ -216,36 +217,3 @@ def _schemas() -> dict[str, Any]:
     fields = single["properties"] | {"continue_on_error": {"type": "boolean"}}
     batch = schemas["JsonJob"] | {"properties": fields, "allOf": [_only("iq_samples", "iq_data")]}
     return schemas | {"JsonJob": single, "JsonBatch": batch, "Problem": either, "Health": _HEALTH}
-
-
-def reference_page(document: dict[str, Any]) -> str:
-    """Render the OpenAPI document as a self-contained HTML page."""
-    operations = "".join(
-        _operation(method, path, operation)
-        for path, methods in document["paths"].items()
-        for method, operation in methods.items()
-    )
-    info = document["info"]
-    return _PAGE.format(
-        **{name: escape(info[name]) for name in ("title", "version", "description")}, operations=operations
-    )
-
-
-def _operation(method: str, path: str, operation: dict[str, Any]) -> str:
-    rows = [(p["name"], p["in"], p.get("description", "")) for p in operation.get("parameters", ())]
-    rows += [
-        ("body", kind, _kind(content)) for kind, content in operation.get("requestBody", {}).get("content", {}).items()
-    ]
-    rows += [(status, " ".join(r.get("content", ())), r["description"]) for status, r in operation["responses"].items()]
-    token = "<p>Requires a token if the gateway was started with tokens.</p>" if "security" in operation else ""
-    head = f"<h2>{method.upper()} {escape(path)}</h2><p>{escape(operation.get('description', ''))}</p>{token}"
-    return head + "<table>" + "".join(map(_row, rows)) + "</table>"
-
-
-def _row(cells: tuple[str, ...]) -> str:
-    return "<tr>" + "".join(f"<td>{escape(cell)}</td>" for cell in cells) + "</tr>"
-
-
-def _kind(content: dict[str, Any]) -> str:
-    schemas = content["schema"].get("anyOf", [content["schema"]])
-    return " or ".join(schema.get("$ref", "parts").rpartition("/")[2] for schema in schemas)

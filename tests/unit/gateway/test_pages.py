@@ -122,9 +122,8 @@ def test_keep_alive_timeout_is_configurable(started_with: list[GatewayOptions]) 
 async def test_openapi_document_has_a_relative_server_url_and_a_description() -> None:
     """The server URL is relative, so that generated clients work behind a proxy with a path prefix."""
     async with served() as http:
-        document, page = (await http.get("/openapi.json")).json(), (await http.get("/docs")).text
+        document = (await http.get("/openapi.json")).json()
     assert (
         urljoin("https://a.example/prefix/openapi.json", document["servers"][0]["url"]) == "https://a.example/prefix/"
     )
     assert "radio transmitters" in document["info"]["description"]
-    assert "JsonJob or Arrivals" in page

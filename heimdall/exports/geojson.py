@@ -12,7 +12,7 @@ import orjson
 from heimdall.exports.export import Export, ExportOptions
 from heimdall.output.entries import Entry, Found
 from heimdall.output.event_data import track_ellipse
-from heimdall.output.rows import row
+from heimdall.output.rows import filled_cells
 from heimdall.output.wording import local_xy_m
 from heimdall.wire.text import printable
 
@@ -87,8 +87,7 @@ def _texts(entries: Sequence[Entry]) -> list[bytes]:
 
 
 def _features(found: Found) -> list[Feature]:
-    known = ((name, cell) for name, cell in row(replace(found, track=None)).items() if cell is not None)
-    of_point = {name: printable(cell) if isinstance(cell, str) else cell for name, cell in known}
+    of_point = filled_cells(replace(found, track=None))
     of_ellipse = {name: of_point[name] for name in _ALSO_OF_ELLIPSES if name in of_point}
     # A compact answer has no features.
     own = found.fix.geojson.get("features") or [_point(*found.at, {"kind": "fix"})]

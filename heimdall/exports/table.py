@@ -7,7 +7,15 @@ from typing import Final
 
 from heimdall.exports.export import Export
 from heimdall.output.entries import Entry, Found
-from heimdall.output.rows import COLUMNS, LOCAL_COLUMNS, LOCAL_TRACK_COLUMNS, TRACK_COLUMNS, Row, row
+from heimdall.output.rows import (
+    COLUMNS,
+    LOCAL_COLUMNS,
+    LOCAL_SECOND_COLUMNS,
+    LOCAL_TRACK_COLUMNS,
+    TRACK_COLUMNS,
+    Row,
+    row,
+)
 from heimdall.wire.result import Cell
 from heimdall.wire.text import printable
 
@@ -46,7 +54,7 @@ class CsvTable(Export):
     def _header(self) -> list[str]:
         columns = dict.fromkeys([*COLUMNS, *(column for cells in self._held for column in cells)])
         if LOCAL_COLUMNS[0] in columns:
-            columns |= dict.fromkeys(("second_x_m", "second_y_m"))
+            columns |= dict.fromkeys(LOCAL_SECOND_COLUMNS)
         if self._options.tracks:
             columns |= dict.fromkeys(LOCAL_TRACK_COLUMNS if LOCAL_COLUMNS[0] in columns else TRACK_COLUMNS)
         return sorted(columns, key=lambda column: column.startswith(_LAST))

@@ -40,6 +40,7 @@ COLUMNS: Final = (
 )
 """The columns that every row has."""
 LOCAL_COLUMNS: Final = ("x_m", "y_m", "z_m")
+LOCAL_SECOND_COLUMNS: Final = ("second_x_m", "second_y_m")
 TRACK_COLUMNS: Final = ("track_latitude", "track_longitude", "speed_m_s", "course_deg", "speed_sigma_m_s")
 LOCAL_TRACK_COLUMNS: Final = ("track_x_m", "track_y_m", *TRACK_COLUMNS[2:])
 _EMPTY: Final[Row] = dict.fromkeys(COLUMNS)
@@ -90,6 +91,12 @@ def row(entry: Entry) -> Row:
     for mark in entry.marks:
         cells[f"distance_to_{printable(mark.name)}_m"] = _metres(mark.seen_from(fix)[0])
     return cells | fix.further_columns()
+
+
+def filled_cells(entry: Entry) -> Row:
+    """Return the cells of an entry's row that have a value, with unprintable characters escaped."""
+    known = ((name, cell) for name, cell in row(entry).items() if cell is not None)
+    return {name: printable(cell) if isinstance(cell, str) else cell for name, cell in known}
 
 
 def feature(entry: Entry) -> dict[str, Any]:

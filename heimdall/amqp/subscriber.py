@@ -144,7 +144,7 @@ class Feed:
                     await _bind(self.queue, probe)
 
     def _on_close(self, _: object, reason: BaseException | None) -> None:
-        self.lose(str(reason) if reason else "the connection closed")
+        self.lose((why_lost(reason) or reason_of(reason)) if reason else "the connection closed")
 
 
 async def follow(  # noqa: PLR0913 - options of following

@@ -24,15 +24,16 @@ _FILL: Final = f"""
 {_PAGE}
 const [count, each] = arguments;
 const now_s = Date.now() / 1000;
-const news = {{ change: page.seen, sessions: {{}}, fixes: [], receivers: null }};
+const news = {{ change: page.seen, now_s, sessions: {{}}, fixes: [], receivers: null }};
 for (let session = 0; session < count; session++) {{
-  news.sessions[session] = {{ first: 0, colour: session % 10, name: `load-${{session}}`, publisher: null }};
+  news.sessions[session] = {{ first: 0, colour: session % 10, name: `load-${{session}}`, publisher: null, age_s: 0 }};
   for (let index = 0; index < each; index++) {{
     const turn = index / 50 + session;
     const north = 0.3 * Math.sin(session) + 0.1 * Math.sin(turn);
     const east = 0.3 * Math.cos(session) + 0.1 * Math.cos(0.8 * turn);
     const fix = {{ number: session * each + index + 1, session: String(session), at: [45 + north, 7.6 + east] }};
-    news.fixes.push({{ ...fix, time_s: now_s - each + index, rings: [], rows: [], doubtful: index % 20 === 0 }});
+    const times = {{ time_s: now_s - each + index, arrived_s: now_s - each + index }};
+    news.fixes.push({{ ...fix, ...times, frame: "", rings: [], rows: [], candidates: [], doubtful: index % 20 === 0 }});
   }}
 }}
 page.take(news);

@@ -38,12 +38,14 @@ def take(driver: webdriver.Chrome, folder: Path) -> None:
     """Save screenshots of the live map, which must already show results, to a folder."""
     emulate(driver, *DESKTOP)
     _press(driver, ".map-sessions button.text")
+    _press(driver, ".map-tool button")
     screenshot(driver, folder / "map.png")
     _press(driver, ".map-head button")
     screenshot(driver, folder / "map-dark.png")
     _press(driver, ".map-head button")
-    _press(driver, ".leaflet-popup-close-button")
+    _press(driver, "[aria-label='Close the details']")
     emulate(driver, *PHONE, phone=True)
+    _press(driver, ".map-menu")  # The details have opened the drawer.
     _press(driver, ".map-tool button")
     screenshot(driver, folder / "map-phone.png")
     _press(driver, ".map-menu")

@@ -1,28 +1,26 @@
-"""Convert results into the data that the live map needs for drawing and for popups."""
+"""Convert results into the data that the live map needs for drawing, for a fix's details and for exports."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 import orjson
 
 from heimdall.exports.cot import cot_event
 from heimdall.exports.export import DEFAULT_STALE_S
-from heimdall.geo.ellipse import ErrorEllipse
-from heimdall.output.event_data import (
-    Located,
-    ellipse_ring,
-    fix_id,
-    fix_rows,
-    format_motion,
-    largest_ellipse,
-    track_ellipse,
-)
-from heimdall.output.wording import doubting_flags, doubts, format_ellipse, is_doubtful
+from heimdall.map.outlines import Candidate, outline, rings_of
+from heimdall.output.entries import Found
+from heimdall.output.event_data import Located, fix_id, fix_rows, format_motion, largest_ellipse, track_ellipse
+from heimdall.output.rows import filled_cells
+from heimdall.output.wording import doubts, format_ellipse, format_place, frame_of_fix, is_doubtful
 from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
-from heimdall.wire.result import Coordinates, Ellipse
+from heimdall.wire.result import Coordinates
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
+
+_WORLD: Final = ""
+"""The name of the coordinate frame of geographic positions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,13 +36,13 @@ class Drawn:
     cot: str
     _fields: dict[str, Any]
 
-    def text(self, number: int, session: str) -> bytes:
-        """Serialise the fix as JSON for the browser, adding the map's update number and the id of the job's session."""
-        return orjson.dumps({"number": number, "session": session, **self._fields})
+    def text(self, number: int, session: str, arrived_s: float) -> bytes:
+        """Serialise the fix as JSON for the browser, with its update number, its session's id and its arrival time."""
+        return orjson.dumps({"number": number, "session": session, "arrived_s": arrived_s, **self._fields})
 
 
-def drawn_fix(fix: Located, track: TrackPoint | None) -> Drawn:
-    """Prepare a fix, its ellipses and the text of its popup, with the latest point of its track."""
+def drawn_fix(fix: Located, track: TrackPoint | None, candidates: Sequence[Candidate]) -> Drawn:
+    """Prepare a fix, its ellipses, its details and its row of a table, with the latest point of its track."""
     sample = fix.sample if isinstance(fix, SampleResult) else 0
     key = f"{fix.job_id}/{sample}"
     time_s, second = parse_datetime_ns(fix.capture_time or fix.timestamp) / NANOSECONDS, fix.second_position
@@ -54,53 +52,52 @@ def drawn_fix(fix: Located, track: TrackPoint | None) -> Drawn:
         "job_id": fix.job_id,
         "sample": sample,
         "model_version": printable(fix.model_version),
+        "frame": _frame_name(fix),
         "heard_at": [place["at"] for place in drawn_receivers(fix).values()],
-        "at": [fix.position.latitude, fix.position.longitude],
+        "at": _at(fix.position),
         "time_s": time_s,
         "captured": fix.capture_time,
         "age_ms": fix.age_ms,
         "doubtful": is_doubtful(fix),
-        "flags": printable("; ".join(doubting_flags(fix))),
-        "rings": _rings(fix.geojson),
-        "rows": [(label, printable(text)) for label, text in _rows(fix, track)],
-        "second": second and _place(second.position, largest_ellipse(second)),
-        "track": track and _place(track, track_ellipse(fix, track)),
+        "rings": rings_of(fix, candidates),
+        "rows": [(label, printable(text)) for label, text in _rows(fix, track, candidates)],
+        "cells": filled_cells(Found(fix_id(fix), fix)),
+        "second": second and {"at": _at(second.position), "ring": outline(second.position, largest_ellipse(second))},
+        "candidates": [{"at": _at(candidate.position)} for candidate in candidates[1:]],
+        "track": track and {"at": _at(track), "ring": outline(track, track_ellipse(fix, track))},
     }
     return Drawn(key, cot_event(fix, stale_s=DEFAULT_STALE_S), fields)
 
 
 def drawn_receivers(fix: Located) -> dict[str, dict[str, Any]]:
-    """Return the id, position and altitude of each of a fix's receivers that has a known position, keyed by id."""
-    places = {}
+    """Prepare each of a fix's receivers that has a known position. The keys are made of the frame and the id."""
+    places, frame = {}, _frame_name(fix)
     for receiver in fix.receivers_used:
-        if receiver.geolocation is not None:
-            longitude, latitude, *altitude = receiver.geolocation.coordinates
-            place = {
-                "id": printable(receiver.id),
-                "at": [latitude, longitude],
-                "altitude_m": altitude[0] if altitude else None,
-            }
-            places[receiver.id] = place
+        if point := receiver.geolocation:
+            name, position = printable(receiver.id), Coordinates(latitude=point.latitude, longitude=point.longitude)
+            rows = [("Receiver", name), ("Position", format_place(fix, position))]
+            if point.is_3d:
+                rows.append(("Altitude", f"{point.altitude_m:g} m"))
+            places[f"{frame}/{receiver.id}"] = {"id": name, "frame": frame, "at": _at(position), "rows": rows}
     return places
 
 
-def _place(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllipse) -> dict[str, Any]:
-    ring = [(round(latitude, 6), round(longitude, 6)) for latitude, longitude in ellipse_ring(centre, ellipse)[::2]]
-    return {"at": [centre.latitude, centre.longitude], "ring": ring}
+def _frame_name(fix: Located) -> str:
+    """Name a fix's coordinate frame. A local frame is named `x,y`, after its origin in whole metres."""
+    frame = frame_of_fix(fix)
+    return _WORLD if frame is None else f"{round(frame.origin_x_m)},{round(frame.origin_y_m)}"
 
 
-def _rings(geojson: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the error ellipses as GeoJSON geometries, largest first."""
-    rings = []
-    for feature in geojson.get("features", ()):
-        geometry, properties = feature.get("geometry") or {}, feature.get("properties") or {}
-        if geometry.get("type") in ("Polygon", "MultiPolygon"):
-            rings.append({"confidence": properties.get("confidence"), "geometry": geometry})
-    return rings
+def _at(position: Coordinates | TrackPoint) -> tuple[float, float]:
+    return position.latitude, position.longitude
 
 
-def _rows(fix: Located, track: TrackPoint | None) -> list[tuple[str, str]]:
-    """Return the rows of a fix's popup, except for capture time and age, which the browser keeps up to date."""
+def _rows(fix: Located, track: TrackPoint | None, candidates: Sequence[Candidate]) -> list[tuple[str, str]]:
+    """Return the rows of a fix's details, except for capture time and age, which the browser keeps up to date."""
     motion = f"{format_motion(track)}; {format_ellipse(track_ellipse(fix, track))}" if track else ""
-    rows = [("Warnings", "; ".join(doubts(fix))), ("Track", motion), *fix_rows(fix, fix), ("Job", fix_id(fix))]
+    likely = [
+        (f"Candidate {rank}", f"{format_place(fix, candidate.position)}, {format_ellipse(candidate.ellipse)}")
+        for rank, candidate in enumerate(candidates, 1)
+    ]
+    rows = [("Warnings", "; ".join(doubts(fix))), *likely, ("Track", motion), *fix_rows(fix, fix), ("Job", fix_id(fix))]
     return [(label, text) for label, text in rows if text]

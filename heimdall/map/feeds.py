@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import math
+import time
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
@@ -11,7 +12,7 @@ from typing import Final
 from aio_pika.abc import AbstractConnection
 
 from heimdall.amqp.channel import nodes_of
-from heimdall.amqp.connect import as_it_is, connect, was_cancelled
+from heimdall.amqp.connect import as_it_is, connect, was_cancelled, why_lost
 from heimdall.amqp.subscriber import listen
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.map.state import LiveState
@@ -39,6 +40,8 @@ class Feeds:
         silence: the reason why the broker seems unresponsive, or None while it answers.
         ready_s: the time at which the current subscription to events began.
         gap: the reason for the last interruption of events, or None if there has been none.
+        gaps: the number of interruptions so far.
+        started_s: the Unix time at which the map started. It knows no earlier result.
     """
 
     url: str
@@ -48,6 +51,8 @@ class Feeds:
     silence: str | None = None
     ready_s: float = -math.inf
     gap: str | None = None
+    gaps: int = 0
+    started_s: float = field(default_factory=time.time)
 
     @property
     def trouble(self) -> str | None:
@@ -83,6 +88,7 @@ async def _receive_events(feeds: Feeds) -> None:
 
     def lost(reason: str) -> None:
         feeds.lost, feeds.gap = f"no results are received from {feeds.broker}: {reason}", reason
+        feeds.gaps += 1
 
     while not was_cancelled():  # The library may swallow it while it closes a connection.
         try:
@@ -92,7 +98,7 @@ async def _receive_events(feeds: Feeds) -> None:
         except BrokerUnreachable as error:
             feeds.lost = str(error)
         except Exception as error:  # Whatever it is, the page must not wait for events in vain.
-            feeds.lost = f"no events are received: {reason_of(error)}"
+            feeds.lost = f"no events are received: {_in_words(error)}"
             logger.exception(feeds.lost)
         await asyncio.sleep(_RETRY_S)
 
@@ -103,7 +109,7 @@ async def _probe(feeds: Feeds) -> None:
         try:
             connection = await connect(nodes_of(feeds.url), as_it_is, timeout=_PROBE_S)
         except Exception as error:  # Mostly `BrokerUnreachable`.
-            feeds.silence = reason_of(error)
+            feeds.silence = _in_words(error)
         else:
             try:
                 feeds.silence = await _until_silent(connection, feeds)
@@ -124,11 +130,15 @@ async def _until_silent(connection: AbstractConnection, feeds: Feeds) -> str:
     except TimeoutError:
         return f"{feeds.broker} does not respond: the data shown is old"
     except Exception as error:
-        return f"{feeds.broker}: {reason_of(error)}"
+        return f"{feeds.broker}: {_in_words(error)}"
     except asyncio.CancelledError:  # aio-pika cancels pending calls itself when the connection breaks.
         if was_cancelled():
             raise
         return f"{feeds.broker} does not respond: the data shown is old"
+
+
+def _in_words(error: Exception) -> str:
+    return why_lost(error) or reason_of(error)
 
 
 async def _forget(feeds: Feeds) -> None:

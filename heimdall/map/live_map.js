@@ -3,48 +3,65 @@
 // The server sends changes; the return value of `update` tells it what has arrived, so that nothing piles up for a slow
 // page. Names come from messages, so they are always inserted as text, never as HTML.
 
-const PADDING = [40, 40];
-const CLOSEST_FIT = 13;
 const SILENT_AFTER_S = 8;
 const QUIET_AFTER_S = 10;
 const FRAME_S = 0.1;
 const SPEEDS = [1, 10, 60, 600];
+const TOWN_ZOOM = 11;
 const THEME = "heimdall-map-theme";
+const FIRST_SERVER = `heimdall-map-started ${location.pathname}`;
+const INKS = { light: { ink: "#111", paper: "#fff" }, dark: { ink: "#fff", paper: "#26303a" } };
 
-// Only the newest ellipses are filled; overlapping fills would hide everything beneath them.
-const FILLED = { weight: 1.5, opacity: 0.9, fillOpacity: 0.1 };
-const FAINT = { weight: 1, opacity: 0.25, fillOpacity: 0 };
-const SELECTED = { weight: 3, opacity: 0.9, fillOpacity: 0.1 };
+let lib; // The exports of static/index.js, whose address is known only once the page runs.
 
-// Fixes without a session are kept apart by their publisher, so their rows need its name.
-const nameOf = (session) => session.name || (session.publisher ? `(no session) of ${session.publisher}` : "(no session)");
-const counted = (count, one, several) => `${count} ${count === 1 ? one : several}`;
+const now_s = () => Date.now() / 1000;
 
 export default {
   template: `
     <div class="map-overlay">
-      <p v-if="banner" class="map-banner" :class="banner.kind" role="alert">{{ banner.text }}</p>
+      <div class="map-banners">
+        <p v-if="banner" class="map-banner" :class="banner.kind" role="alert">{{ banner.text }}</p>
+        <p v-if="missed && dismissed !== panel.gaps" class="map-banner quiet missed" role="alert">
+          {{ missed }} <button @click="dismissed = panel.gaps">Dismiss</button>
+        </p>
+      </div>
       <button ref="menu" class="map-menu" :aria-expanded="open ? 'true' : 'false'" aria-controls="map-side" @click="open = !open">
         {{ open ? "✕ Close" : "☰ Results" }}
       </button>
-      <section id="map-side" class="map-side" :class="{ open }" aria-label="Results" @keydown.esc="closeSide">
+      <section id="map-side" class="map-side" :class="{ open, detailed: details }" aria-label="Results" @keydown.esc="details ? closeDetails() : closeSide()">
         <header class="map-head">
           <h1>Heimdall</h1>
           <button :aria-pressed="dark ? 'true' : 'false'" @click="paint(!dark, true)">{{ dark ? "☀ Light" : "☾ Dark" }}</button>
         </header>
         <p class="map-link" :class="panel.well ? 'well' : 'ill'">{{ panel.status }}</p>
-        <p v-if="panel.gap" class="map-gap" role="status">{{ panel.gap }}</p>
+        <p v-if="since" class="map-since" :class="restarted ? 'map-gap' : 'map-note'">{{ since }}</p>
+        <p v-if="panel.gap" class="map-gap">{{ panel.gap }}</p>
         <p class="map-counts">{{ counts }}</p>
+        <section v-if="details" ref="details" class="map-details" aria-labelledby="map-details-head">
+          <div class="map-row">
+            <h2 id="map-details-head" ref="detailsHead" tabindex="-1">{{ details.title }}</h2>
+            <button v-for="step in details.steps" :key="step.name" :aria-disabled="!step.possible" @click="stepBy(step.by)">{{ step.name }}</button>
+            <button aria-label="Close the details" @click="closeDetails">✕</button>
+          </div>
+          <table class="fix-details">
+            <tbody><tr v-for="[label, text] in details.rows"><th scope="row">{{ label }}</th><td>{{ text }}</td></tr></tbody>
+          </table>
+        </section>
+        <div v-if="frames.length > 1" class="map-row map-frames" role="group" aria-label="Coordinates to show">
+          <span>Coordinates</span>
+          <button v-for="name in frames" :key="name" :aria-pressed="frame === name" @click="showFrame(name)">{{ frameLabel(name) }}</button>
+        </div>
         <div class="map-row" role="group" aria-label="Ellipses to draw">
           <span>Ellipses</span>
           <button v-for="which in ['newest', 'all', 'none']" :key="which" :aria-pressed="ellipses === which ? 'true' : 'false'" @click="showEllipses(which)">{{ which }}</button>
         </div>
-        <form class="map-row" role="search" @submit.prevent="goToPlace(found[0])">
+        <form v-if="!frame" class="map-row" role="search" @submit.prevent="goToPlace(found[0])">
           <input v-model="sought" type="search" placeholder="Find a place" aria-label="Find a place" />
         </form>
         <ul v-if="found.length" class="map-found">
           <li v-for="place in found"><button @click="goToPlace(place)">{{ place.name }}, {{ place.country }}</button></li>
         </ul>
+        <p v-else-if="sought.trim()" class="map-note map-not-found" role="status">No town of 30,000 people or more has a name that begins with “{{ sought.trim() }}”</p>
         <section class="map-sessions" aria-labelledby="map-sessions-head">
           <h2 id="map-sessions-head">Sessions</h2>
           <div class="map-row">
@@ -56,7 +73,11 @@ export default {
             <tbody>
               <tr v-for="row in listed" :key="row.id">
                 <td><input type="checkbox" :checked="!hidden.includes(row.id)" :aria-label="'Show ' + row.name" @change="toggle(row.id)" /></td>
-                <td><span class="dot" :style="{ background: row.colour }"></span><button class="text" :title="row.publisher ? 'of ' + row.publisher : ''" @click="goTo(row.id)">{{ row.name }}</button></td>
+                <td>
+                  <span class="dot" :class="{ hollow: row.doubtful }" :style="{ color: row.colour }"></span>
+                  <button class="text" :title="row.publisher ? 'of ' + row.publisher : ''" @click="goTo(row.id)">{{ row.name }}</button>
+                  <span v-if="row.doubtful" class="map-doubt" title="The newest fix is doubtful">doubtful</span>
+                </td>
                 <td>{{ row.fixes }}</td>
                 <td>{{ row.last }}</td>
                 <td><button :aria-pressed="followed === row.id ? 'true' : 'false'" :aria-label="'Follow ' + row.name" @click="follow(row.id)">◎</button></td>
@@ -71,7 +92,7 @@ export default {
             <thead><tr><th scope="col">Job</th><th scope="col">Error</th><th scope="col">Last</th></tr></thead>
             <tbody>
               <tr v-for="row in panel.errors" :key="row.id">
-                <td><button class="text" @click="showProblem(row)">{{ row.job }}</button></td>
+                <td><button class="text" @click="showProblem(row)">{{ row.job }}</button><span v-if="row.session">session {{ row.session }}</span></td>
                 <td>{{ row.error }}</td>
                 <td>{{ row.last }}</td>
               </tr>
@@ -98,7 +119,7 @@ export default {
           <div class="map-row">
             <button @click="exportAs('geojson')">GeoJSON</button>
             <button @click="exportAs('csv')">CSV</button>
-            <button :disabled="Boolean(replayed)" @click="exportAs('cot')">CoT</button>
+            <button :disabled="Boolean(replayed || frame)" @click="exportAs('cot')">CoT</button>
             <button @click="copyView">Link to this view</button>
           </div>
           <div class="map-row">
@@ -123,18 +144,23 @@ export default {
         <div class="map-row"><button @click="copyProblem">Copy</button><button autofocus @click="$refs.problem.close()">Close</button></div>
       </dialog>
     </div>`,
-  props: { mapId: Number, files: String, tiles: String, attribution: String },
+  props: { mapId: Number, files: String, tiles: String, attribution: String, metresPerDegree: Array, columns: Object },
 
   data() {
     return {
       seen: 0,
       counts: "",
       panel: { status: "connecting", well: false, note: "", trouble: null, quiet_s: null, workers: [], models: [], errors: [] },
+      restarted: false,
+      dismissed: null,
       sessions: [],
       hidden: [],
       filter: "",
       followed: null,
+      frame: "",
+      frames: [],
       ellipses: "newest",
+      details: null,
       sought: "",
       found: [],
       until_s: null,
@@ -152,8 +178,7 @@ export default {
 
   computed: {
     listed() {
-      const wanted = this.filter.trim().toLowerCase();
-      return this.sessions.filter((session) => session.name.toLowerCase().includes(wanted));
+      return this.sessions.filter((session) => this.matches(session.name));
     },
     position() {
       const [first, last] = this.span_s;
@@ -161,13 +186,26 @@ export default {
     },
     timeText() {
       if (this.until_s === null) return this.replayed ? `all of ${this.replayed}` : "live";
-      return new Date(1000 * this.until_s).toISOString().replace(".000", "").replace("T", " ");
+      return lib.instant(this.until_s);
+    },
+    since() {
+      if (!this.panel.started_s) return "";
+      const started = lib.instant(Math.floor(this.panel.started_s));
+      return `The map ${this.restarted ? "was restarted" : "started"} at ${started}. Earlier results are not shown`;
+    },
+    missed() {
+      return this.panel.gap || (this.restarted ? this.since : "");
     },
   },
 
   watch: {
     sought() {
-      this.found = this.own?.world.find(this.sought) ?? [];
+      this.findPlace();
+    },
+    // A page reloads itself when its server has restarted. Only the tab's storage remembers the server before.
+    "panel.started_s"(started_s) {
+      if (!sessionStorage.getItem(FIRST_SERVER)) sessionStorage.setItem(FIRST_SERVER, started_s);
+      this.restarted = sessionStorage.getItem(FIRST_SERVER) !== String(started_s);
     },
   },
 
@@ -184,31 +222,35 @@ export default {
     // Leaflet's objects are kept out of Vue's reactive data, because proxies break them.
     async begin() {
       const at = window.path_prefix + this.files;
-      const [fixes, world, files] = await Promise.all(["fixes", "world", "files"].map((name) => import(`${at}/${name}.js`)));
+      lib = await import(`${at}/index.js`);
       const map = getElement(this.mapId).map;
-      const own = { map, fixes, files, live: new Map(), file: null, receivers: [], rings: new Map(), fits: true, open: null };
+      const plane = new lib.Plane(map, this.metresPerDegree);
+      const own = { map, plane, live: new Map(), file: null, selected: null, opener: null, heard_s: now_s() };
       this.own = own;
-      own.paint = L.canvas({ padding: 0.3, tolerance: 4 });
-      own.layer = fixes.makeFixLayer({ sessions: () => this.drawn().values(), now_s: () => this.now_s(), ink: () => (this.dark ? "#fff" : "#111") });
+      own.view = new lib.View(plane, () => (this.followed = null));
+      own.world = new lib.World(plane, { tiles: this.tiles, attribution: this.attribution, receivers: () => own.receivers.positions() });
+      own.receivers = new lib.Receivers(plane, (receiver, point) => this.select((point && own.layer.nearest(point)) ?? receiver));
+      own.ellipses = new lib.Ellipses(plane, (fix, event) => this.select(own.layer.nearest(event.containerPoint) ?? fix));
+      own.layer = lib.makeFixLayer({
+        sessions: () => this.drawn().values(),
+        newest: this.newestOf,
+        age_s: this.ageOf,
+        colours: () => (this.dark ? INKS.dark : INKS.light),
+      });
       own.layer.addTo(map);
-      const receivers = () => own.receivers.map((marker) => marker.getLatLng());
-      own.world = new world.World(map, { tiles: this.tiles, attribution: this.attribution, receivers });
-      own.world.load(`${at}/world.geojson`, `${at}/places.json`);
-      this.addTools(map);
+      own.world.load(`${at}/world.geojson`, `${at}/places.json`).then(this.findPlace);
+      lib.addTools(plane, this.showEverything);
       this.listen(map);
       const chosen = localStorage.getItem(THEME);
       this.paint(chosen ? chosen === "dark" : matchMedia("(prefers-color-scheme: dark)").matches, false);
       this.readView();
-      own.heard_s = performance.now() / 1000;
       own.clock = setInterval(() => this.tick(), 1000);
       return true;
     },
 
     listen(map) {
-      map.on("dragstart", () => this.keepView());
-      map.getContainer().addEventListener("wheel", () => this.keepView(), { passive: true });
-      map.on("moveend", () => this.thinReceiverNames());
-      map.on("popupclose", () => this.unselect());
+      new ResizeObserver(() => map.invalidateSize()).observe(map.getContainer());
+      map.on("moveend", () => this.drawEllipses());
       map.on("click", (event) => {
         const fix = this.own.layer.nearest(event.containerPoint);
         if (fix) this.select(fix);
@@ -221,7 +263,7 @@ export default {
     // --- Updates from the server ------------------------------------------------------------------------------------
 
     update(news, panel) {
-      this.own.heard_s = performance.now() / 1000;
+      this.own.heard_s = now_s();
       if (panel) this.panel = JSON.parse(panel);
       if (news) this.take(JSON.parse(news));
       this.tellBanner();
@@ -229,18 +271,16 @@ export default {
     },
 
     take(news) {
-      const { map, live, fixes } = this.own;
+      const { map, live } = this.own;
       for (const id of live.keys()) if (!Object.hasOwn(news.sessions, id)) this.drop(id);
       for (const [id, heading] of Object.entries(news.sessions)) {
-        if (!live.has(id)) live.set(id, new fixes.Session(heading, (session) => this.shownOf(id, session)));
+        if (!live.has(id)) live.set(id, new lib.Session(id, heading, this.shownOf));
         live.get(id).dropBelow(heading.first);
-        live.get(id).heard_s = performance.now() / 1000 - (heading.age_s ?? 0);
+        live.get(id).heard_s = now_s() - heading.age_s;
       }
       for (const fix of news.fixes) {
-        const session = live.get(fix.session);
-        if (!session) continue;
-        fix.owner = session;
-        session.add(map, fix);
+        fix.arrived_s += now_s() - news.now_s; // From the server's clock to this one.
+        live.get(fix.session)?.add(map, fix);
       }
       if (news.receivers) this.drawReceivers(news.receivers);
       this.seen = news.change;
@@ -253,47 +293,132 @@ export default {
       if (this.followed === id) this.followed = null;
     },
 
-    // Update the session list, the time range and the map after the data changed.
+    // Update the frames, the time range, the map and the view after the data changed.
     changed(grew) {
-      const now_s = performance.now() / 1000;
-      const rows = [...this.drawn()].map(([id, session]) => ({
-        id,
-        name: nameOf(session),
-        publisher: session.publisher,
-        colour: session.colour,
-        fixes: session.fixes.length,
-        last: this.own.file ? "" : ago(now_s - session.heard_s),
-      }));
-      this.sessions = rows.sort((row, other) => row.name.localeCompare(other.name) || row.id - other.id);
-      const ends = [...this.drawn().values()].filter((session) => session.fixes.length).map(({ fixes }) => [fixes[0].time_s, fixes.at(-1).time_s]);
+      const sessions = [...this.drawn().values()];
+      this.frames = [...new Set(sessions.flatMap((session) => [...session.frames]))].sort();
+      if (this.frames.length && !this.frames.includes(this.frame)) this.setFrame(this.frames[0]);
+      const ends = sessions.filter((session) => session.fixes.length).map(({ fixes }) => [fixes[0].time_s, fixes.at(-1).time_s]);
       this.span_s = ends.length ? [Math.min(...ends.map(([first]) => first)), Math.max(...ends.map(([, last]) => last))] : [0, 0];
       this.redraw();
       if (this.followed && grew) this.keepFollowed();
-      else if (this.own.fits && grew) this.fit(false);
+      else if (this.own.view.fits && grew) this.fit();
     },
+
+    redraw() {
+      if (this.own.selected?.owner && !this.isShown(this.own.selected)) this.unselect();
+      this.own.layer.redraw();
+      this.drawEllipses();
+      this.tellSessions();
+      this.tellDetails();
+    },
+
+    // --- What is shown ----------------------------------------------------------------------------------------------
 
     drawn() {
       return this.own.file ?? this.own.live;
     },
 
-    now_s() {
-      return this.until_s ?? (this.own.file ? this.span_s[1] : Date.now() / 1000);
+    matches(name) {
+      return name.toLowerCase().includes(this.filter.trim().toLowerCase());
     },
 
-    shownOf(id, session) {
-      if (this.hidden.includes(id)) return [];
-      const wanted = this.filter.trim().toLowerCase();
-      if (wanted && !nameOf(session).toLowerCase().includes(wanted)) return [];
-      return this.until_s === null ? session.fixes : session.fixes.slice(0, this.own.fixes.upTo(session.fixes, this.until_s));
+    isVisible(session) {
+      return this.drawn().get(session.id) === session && !this.hidden.includes(session.id) && this.matches(session.label);
     },
 
-    redraw() {
-      this.own.layer.redraw();
-      this.drawRings();
-      this.tellCounts();
+    // This also holds for a fix that newer ones have pushed out, so that its details stay open while they are read.
+    isShown(fix) {
+      return this.isVisible(fix.owner) && fix.frame === this.frame && fix.time_s <= (this.until_s ?? Infinity);
+    },
+
+    shownOf(session) {
+      return this.isVisible(session) ? this.untilNow(session.inFrame(this.frame)) : [];
+    },
+
+    untilNow(fixes) {
+      return this.until_s === null ? fixes : fixes.slice(0, lib.upTo(fixes, this.until_s));
+    },
+
+    // Live fixes are as new as their arrival, however old their recordings are. A replay goes by capture time.
+    isLive() {
+      return this.until_s === null && !this.own.file;
+    },
+
+    newestOf(fixes) {
+      return this.isLive() ? fixes.reduce((fix, other) => (other.number > fix.number ? other : fix), fixes[0]) : fixes.at(-1);
+    },
+
+    ageOf(fix) {
+      return this.isLive() ? now_s() - fix.arrived_s : (this.until_s ?? this.span_s[1]) - fix.time_s;
+    },
+
+    showEllipses(which) {
+      this.ellipses = which;
+      this.drawEllipses();
+    },
+
+    drawEllipses() {
+      const { ellipses, selected } = this.own;
+      const shown = [...this.drawn().values()].map((session) => session.shown()).filter((fixes) => fixes.length);
+      ellipses.draw({
+        earlier: this.ellipses === "all" ? shown.flat() : [],
+        newest: this.ellipses === "none" ? [] : shown.map(this.newestOf),
+        selected: selected?.owner ? selected : null,
+      });
+      this.counts = [
+        lib.counted(this.own.receivers.markers.size, "receiver", "receivers"),
+        lib.counted(shown.length, "session", "sessions"),
+        lib.counted(shown.reduce((sum, fixes) => sum + fixes.length, 0), "fix", "fixes"),
+        lib.counted(ellipses.count(), "ellipse", "ellipses"),
+      ].join(" · ");
+    },
+
+    drawReceivers(receivers) {
+      this.own.receivers.draw(receivers);
+      this.own.world.drawPlaces();
+    },
+
+    // --- Coordinate frames ------------------------------------------------------------------------------------------
+
+    frameLabel(frame) {
+      if (frame === lib.WORLD) return "world";
+      return frame === "0,0" ? "local metres" : `local metres near ${frame.replace(",", ", ")}`;
+    },
+
+    showFrame(frame) {
+      if (frame === this.frame) return;
+      this.setFrame(frame);
+      this.changed(true);
+    },
+
+    setFrame(frame) {
+      this.frame = this.own.plane.frame = frame;
+      [this.followed, this.sought] = [null, ""];
+      this.unselect();
+      this.own.receivers.draw();
+      this.own.world.drawView();
+      this.own.view.release();
+    },
+
+    showFrameOf(session) {
+      if (session.frames.size && !session.frames.has(this.frame)) this.showFrame(this.newestOf(session.fixes).frame);
     },
 
     // --- Sessions ---------------------------------------------------------------------------------------------------
+
+    tellSessions() {
+      const rows = [...this.drawn().values()].map((session) => ({
+        id: session.id,
+        name: session.label,
+        publisher: session.publisher,
+        colour: session.colour,
+        fixes: session.fixes.length,
+        doubtful: Boolean(this.newestOf(this.untilNow(session.fixes))?.doubtful),
+        last: this.own.file ? "" : lib.ago(now_s() - session.heard_s),
+      }));
+      this.sessions = rows.sort((row, other) => row.name.localeCompare(other.name) || row.id - other.id);
+    },
 
     toggle(id) {
       this.hidden = this.hidden.includes(id) ? this.hidden.filter((hiddenId) => hiddenId !== id) : [...this.hidden, id];
@@ -306,114 +431,84 @@ export default {
     },
 
     follow(id) {
-      this.followed = this.followed === id ? null : id;
-      this.own.fits = false;
-      if (this.followed) this.keepFollowed();
+      const follows = this.followed !== id;
+      if (follows) this.showFrameOf(this.drawn().get(id));
+      this.followed = follows ? id : null;
+      this.keepFollowed();
     },
 
     keepFollowed() {
-      const fix = this.drawn().get(this.followed)?.shown().at(-1);
-      if (fix) this.own.map.panTo(fix.at, { animate: false });
+      const fix = this.newestOf(this.drawn().get(this.followed)?.shown() ?? []);
+      if (fix) this.own.view.centre(fix.at);
     },
 
-    goTo(id) {
-      const shown = this.drawn().get(id)?.shown() ?? [];
+    async goTo(id) {
+      const session = this.drawn().get(id);
+      this.showFrameOf(session);
+      const shown = session.shown();
       if (!shown.length) return;
-      this.own.fits = false;
-      this.open = false;
-      this.own.map.fitBounds(L.latLngBounds(shown.map((fix) => fix.at)), { padding: PADDING, maxZoom: CLOSEST_FIT, animate: false });
-      this.select(shown.at(-1));
+      await this.select(this.newestOf(shown));
+      this.own.view.show(this.positionsOf(shown));
     },
 
-    // --- Ellipses ---------------------------------------------------------------------------------------------------
+    // --- Details ----------------------------------------------------------------------------------------------------
 
-    showEllipses(which) {
-      this.ellipses = which;
-      this.drawRings();
-      this.tellCounts();
+    // Show the details of a fix or a receiver, and take the keyboard there. Only a fix has an `owner`.
+    async select(subject) {
+      if (!this.$refs.details?.contains(document.activeElement)) this.own.opener = document.activeElement;
+      this.own.selected = subject;
+      this.open = true;
+      this.redraw();
+      await this.$nextTick();
+      this.$refs.details?.scrollIntoView({ block: "nearest" });
+      this.$refs.detailsHead?.focus({ preventScroll: true });
+      this.own.map.invalidateSize(); // On a phone, the drawer has just taken half of the map's place.
+      this.own.view.reveal(subject.at);
     },
 
-    drawRings() {
-      const wanted = new Map();
-      for (const session of this.drawn().values()) {
-        const shown = session.shown();
-        if (this.ellipses === "all") for (const fix of shown) wanted.set(fix, FAINT);
-        if (this.ellipses !== "none" && shown.length) wanted.set(shown.at(-1), FILLED);
-      }
-      for (const [fix, ring] of this.own.rings) {
-        if (wanted.get(fix) === ring.look) continue;
-        ring.remove();
-        this.own.rings.delete(fix);
-      }
-      for (const [fix, look] of wanted) if (!this.own.rings.has(fix)) this.own.rings.set(fix, this.ringsOf(fix, look));
+    neighbour(by) {
+      const shown = this.own.selected.owner.shown();
+      return shown[shown.indexOf(this.own.selected) + by];
     },
 
-    ringsOf(fix, look) {
-      const group = L.featureGroup();
-      const style = { renderer: this.own.paint, color: fix.owner.colour, fillColor: fix.owner.colour, smoothFactor: 0, dashArray: fix.doubtful ? "4 4" : null, ...look };
-      for (const { geometry } of fix.rings) L.geoJSON(geometry, { style: () => style, ...style }).addTo(group);
-      if (fix.second) L.polygon(fix.second.ring, { ...style, dashArray: "4 4" }).addTo(group);
-      if (fix.track && look !== FAINT) L.polygon(fix.track.ring, { ...style, dashArray: "1 5", weight: 2, fillOpacity: 0 }).addTo(group);
-      group.on("click", (event) => {
-        L.DomEvent.stopPropagation(event);
-        this.select(this.own.layer.nearest(event.containerPoint) ?? fix);
-      });
-      return Object.assign(group.addTo(this.own.map), { look });
-    },
-
-    // --- Popups -----------------------------------------------------------------------------------------------------
-
-    select(fix) {
-      this.unselect();
-      const age = document.createElement("span");
-      const table = document.createElement("table");
-      table.className = "fix-details";
-      addRow(table, "Session", fix.owner.name || "none");
-      if (fix.owner.publisher) addRow(table, "Publisher", fix.owner.publisher);
-      addRow(table, "Captured", fix.captured ?? "not stated");
-      addRow(table, "Age", age);
-      for (const [label, text] of fix.rows) addRow(table, label, text);
-      const content = document.createElement("div");
-      content.append(this.stepButtons(fix), table);
-      const { x, y } = this.own.map.getSize();
-      L.popup({ maxWidth: Math.min(420, x - 60), maxHeight: Math.max(200, 0.45 * y), autoPan: true }).setLatLng(fix.at).setContent(content).openOn(this.own.map);
-      this.own.open = { fix, age, rings: this.ringsOf(fix, SELECTED), lines: this.linesTo(fix) };
-      this.tellAge();
-    },
-
-    // Buttons for the previous and next fix, so that the keyboard is enough.
-    stepButtons(fix) {
-      const row = document.createElement("div");
-      row.className = "map-row";
-      for (const [name, step] of [["Earlier", -1], ["Later", 1]]) {
-        const shown = fix.owner.shown();
-        const other = shown[shown.indexOf(fix) + step];
-        const button = Object.assign(document.createElement("button"), { textContent: name, disabled: !other });
-        button.addEventListener("click", () => this.select(other));
-        row.append(button);
-      }
-      return row;
-    },
-
-    linesTo(fix) {
-      const lines = L.layerGroup().addTo(this.own.map);
-      for (const at of [...(fix.heard_at ?? []), ...(fix.second ? [fix.second.at] : [])]) {
-        L.polyline([fix.at, at], { renderer: this.own.paint, color: fix.owner.colour, weight: 1, dashArray: "4 4", interactive: false }).addTo(lines);
-      }
-      return lines;
+    stepBy(by) {
+      const fix = this.neighbour(by);
+      if (!fix) return;
+      this.own.selected = fix;
+      this.redraw();
+      this.own.view.reveal(fix.at);
     },
 
     unselect() {
-      this.own.open?.rings.remove();
-      this.own.open?.lines.remove();
-      this.own.open = null;
+      this.own.selected = this.details = null;
     },
 
-    tellAge() {
-      if (!this.own.open) return;
-      const { fix, age } = this.own.open;
-      const then = fix.age_ms === null ? "not known" : `${duration(fix.age_ms / 1000)} when located`;
-      age.textContent = fix.captured === null ? then : `${then}; ${duration(Date.now() / 1000 - fix.time_s)} now`;
+    closeDetails() {
+      this.unselect();
+      this.drawEllipses();
+      if (!this.$refs.menu.offsetParent || this.$el.contains(this.own.opener)) this.own.opener.focus();
+      else this.closeSide(); // On a phone, return to the map if the details were opened from there.
+    },
+
+    tellDetails() {
+      const { selected } = this.own;
+      if (selected) this.details = selected.owner ? this.detailsOf(selected) : { title: "Receiver", steps: [], rows: selected.rows };
+    },
+
+    // The steps are never `disabled`, because a disabled button loses the focus.
+    detailsOf(fix) {
+      const then = fix.age_ms === null ? "not known" : `${lib.duration(fix.age_ms / 1000)} when located`;
+      return {
+        title: fix.doubtful ? "Doubtful fix" : "Fix",
+        steps: [["Earlier", -1], ["Later", 1]].map(([name, by]) => ({ name, by, possible: Boolean(this.neighbour(by)) })),
+        rows: [
+          ["Session", fix.owner.name || "none"],
+          ...(fix.owner.publisher ? [["Publisher", fix.owner.publisher]] : []),
+          ["Captured", fix.captured ?? "not stated"],
+          ["Age", fix.captured === null ? then : `${then}; ${lib.duration(now_s() - fix.time_s)} now`],
+          ...fix.rows,
+        ],
+      };
     },
 
     showProblem(row) {
@@ -422,7 +517,7 @@ export default {
     },
 
     copyProblem() {
-      copy(this.problem.join("\n"));
+      lib.copy(this.problem.join("\n"));
     },
 
     closeSide() {
@@ -431,52 +526,19 @@ export default {
       this.$refs.menu.focus();
     },
 
-    // --- Receivers --------------------------------------------------------------------------------------------------
-
-    drawReceivers(places) {
-      for (const marker of this.own.receivers) marker.remove();
-      this.own.receivers = places.map(({ id, at, altitude_m }) => {
-        const icon = L.divIcon({ className: "receiver", iconSize: [24, 24], html: "▲" });
-        const label = Object.assign(document.createElement("span"), { textContent: id });
-        const table = document.createElement("table");
-        table.className = "fix-details";
-        addRow(table, "Receiver", id);
-        addRow(table, "Position", `${at[0].toFixed(6)}° ${at[1].toFixed(6)}°`);
-        if (altitude_m !== null) addRow(table, "Altitude", `${altitude_m} m`);
-        const marker = L.marker(at, { icon, title: `Receiver ${id}`, zIndexOffset: -1000 }).bindPopup(table);
-        // Names that are always shown lie beneath the fixes, so that they hide none.
-        const permanent = places.length <= 40;
-        const pane = permanent ? "places" : "tooltipPane";
-        marker.bindTooltip(label, { permanent, pane, direction: "right", offset: [6, 0], className: "receiver-name" });
-        return marker.addTo(this.own.map);
-      });
-      this.thinReceiverNames();
-      this.own.world.drawPlaces();
-    },
-
-    // Hide each name that would print over an earlier one. The marker's own title still gives it.
-    thinReceiverNames() {
-      const labels = this.own.receivers.map((marker) => marker.getTooltip().getElement()).filter((label) => label?.isConnected);
-      const boxes = labels.map((label) => label.getBoundingClientRect());
-      const shown = [];
-      for (const [index, box] of boxes.entries()) {
-        const covers = shown.some((other) => box.left < other.right && other.left < box.right && box.top < other.bottom && other.top < box.bottom);
-        labels[index].style.visibility = covers ? "hidden" : "";
-        if (!covers) shown.push(box);
-      }
-    },
-
     // --- Time -------------------------------------------------------------------------------------------------------
 
     moveTo(event) {
       const [first, last] = this.span_s;
       const value = Number(event.target.value);
-      this.setTime(value >= 1000 ? null : first + ((last - first) * value) / 1000);
+      if (value >= 1000) this.goLive();
+      else this.setTime(first + ((last - first) * value) / 1000);
     },
 
     setTime(until_s) {
       this.until_s = until_s;
       this.redraw();
+      this.tellBanner();
     },
 
     goLive() {
@@ -491,8 +553,8 @@ export default {
       this.playing = true;
       this.own.player = setInterval(() => {
         const next = this.until_s + this.speed * FRAME_S;
-        if (next >= this.span_s[1]) this.stop();
-        this.setTime(Math.min(next, this.span_s[1]));
+        if (next >= this.span_s[1]) this.goLive();
+        else this.setTime(next);
       }, 1000 * FRAME_S);
     },
 
@@ -512,25 +574,24 @@ export default {
       event.target.value = "";
       if (!file) return;
       try {
-        this.replay(file.name, this.own.files.readResults(await file.text()));
-        this.notice = "";
+        const { fixes, damaged } = lib.readResults(await file.text(), this.own.plane);
+        const notes = fixes.length ? [] : ["it contains no fixes in the format of heimdall follow --geojson-seq or locate --geojson"];
+        if (damaged.length) notes.push(`skipped ${lib.counted(damaged.length, "line", "lines")} of incomplete or invalid JSON, from line ${damaged[0]}`);
+        if (fixes.length) this.replay(file.name, fixes);
+        this.notice = notes.length ? `${file.name}: ${notes.join("; ")}` : "";
       } catch (error) {
         this.notice = `${file.name}: ${error.message}`;
       }
     },
 
-    replay(name, found) {
+    replay(name, fixes) {
       const sessions = new Map();
-      for (const fix of found) {
-        const id = String(fix.session_id ?? "");
-        if (!sessions.has(id)) {
-          const heading = { name: id, publisher: null, colour: sessions.size % this.own.fixes.COLOURS.length };
-          sessions.set(id, new this.own.fixes.Session(heading, (session) => this.shownOf(id, session)));
-        }
-        fix.owner = sessions.get(id);
-        fix.owner.add(this.own.map, fix);
+      for (const fix of fixes) {
+        const heading = { name: String(fix.session_id ?? ""), publisher: fix.publisher, colour: sessions.size % lib.COLOURS.length };
+        const id = JSON.stringify([heading.publisher, heading.name]);
+        if (!sessions.has(id)) sessions.set(id, new lib.Session(id, heading, this.shownOf));
+        sessions.get(id).add(this.own.map, fix);
       }
-      this.own.fits = true;
       this.showFile(sessions, name);
     },
 
@@ -540,59 +601,65 @@ export default {
 
     // Show a file's sessions, or the live ones if there is no file. Those that were hidden or followed are not among them.
     showFile(sessions, name) {
-      this.goLive();
-      this.unselect();
-      this.own.map.closePopup();
       [this.own.file, this.replayed, this.hidden, this.followed] = [sessions, name, [], null];
+      this.goLive();
+      this.own.view.release();
       this.changed(true);
     },
 
     exportAs(kind) {
-      const view = this.own.map.getBounds();
-      const fixes = [...this.drawn().values()].flatMap((session) => session.shown()).filter((fix) => view.contains(fix.at));
+      const fixes = [...this.drawn().values()].flatMap((session) => session.shown()).filter((fix) => this.own.view.contains(fix.at));
+      this.notice = "";
       if (!fixes.length) this.notice = "No fix is in view";
       else if (kind === "cot") this.$emit("cot", fixes.map((fix) => fix.number));
-      else if (kind === "csv") this.own.files.save(this.own.files.asCsv(fixes), "heimdall.csv", "text/csv");
-      else this.own.files.save(this.own.files.asGeojson(fixes), "heimdall.geojson", "application/geo+json");
+      else if (kind === "csv") lib.save(lib.asCsv(fixes, this.columns), "heimdall.csv", "text/csv");
+      else {
+        lib.save(lib.asGeojson(fixes), "heimdall.geojson", "application/geo+json");
+        if (this.own.plane.isLocal) this.notice = "GeoJSON has only degrees, so its shapes lie near 0° N 0° E. Read the positions from x_m and y_m";
+      }
     },
 
-    // --- View and tools ---------------------------------------------------------------------------------------------
+    // --- View -------------------------------------------------------------------------------------------------------
 
     copyView() {
       const { lat, lng } = this.own.map.getCenter();
-      location.hash = `${this.own.map.getZoom()}/${lat.toFixed(5)}/${lng.toFixed(5)}`;
-      this.notice = copy(location.href) ? "Copied" : location.href;
+      const place = [lat, lng].map((degrees) => degrees.toFixed(this.frame ? 8 : 5)); // A millimetre; a metre.
+      location.hash = [this.own.map.getZoom(), ...place, ...(this.frame ? [this.frame] : [])].join("/");
+      this.notice = lib.copy(location.href) ? "Copied" : location.href;
     },
 
     readView() {
-      const [zoom, latitude, longitude] = location.hash.slice(1).split("/").map(Number);
+      const parts = location.hash.slice(1).split("/");
+      const [zoom, latitude, longitude] = parts.map(Number);
       if (![zoom, latitude, longitude].every(Number.isFinite)) return;
-      this.own.fits = false;
-      this.own.map.setView([latitude, longitude], zoom);
+      if (/^-?\d+,-?\d+$/.test(parts[3])) this.setFrame(parts[3]);
+      this.own.view.centre([latitude, longitude], zoom);
+    },
+
+    findPlace() {
+      this.found = this.own?.world.find(this.sought) ?? [];
     },
 
     goToPlace(place) {
       if (!place) return;
-      this.keepView();
-      this.own.map.setView(place.at, 11);
-      [this.sought, this.open] = ["", false];
+      [this.sought, this.open, this.followed] = ["", false, null];
+      this.own.view.centre(place.at, TOWN_ZOOM);
     },
 
-    // The user has chosen the view: do not move it to new fixes.
-    keepView() {
-      this.own.fits = false;
+    showEverything() {
       this.followed = null;
+      this.own.view.release();
+      this.fit();
     },
 
-    fit(forced) {
-      const points = this.own.file ? [] : this.own.receivers.map((marker) => marker.getLatLng());
-      for (const session of this.drawn().values()) for (const fix of session.shown()) points.push(fix.at);
-      if (!points.length) return;
-      const bounds = L.latLngBounds(points);
-      if (forced || !this.own.fitted?.contains(bounds)) {
-        this.own.fitted = bounds.pad(0.1);
-        this.own.map.fitBounds(this.own.fitted, { padding: PADDING, maxZoom: CLOSEST_FIT, animate: false });
-      }
+    fit() {
+      const fixes = [...this.drawn().values()].flatMap((session) => this.positionsOf(session.shown()));
+      this.own.view.fit(this.own.file ? fixes : fixes.concat(this.own.receivers.positions()));
+    },
+
+    // The positions that a view of a session's fixes includes: also the others that fit the newest fix.
+    positionsOf(fixes) {
+      return fixes.concat(this.newestOf(fixes)?.alternatives ?? []).map(({ at }) => at);
     },
 
     paint(dark, chosen) {
@@ -603,71 +670,24 @@ export default {
       this.own.layer.redraw();
     },
 
-    addTools(map) {
-      map.attributionControl.setPrefix("Leaflet").addAttribution("Natural Earth · GeoNames");
-      L.control.scale({ imperial: false }).addTo(map);
-      this.addButton(map, "⤢", "Show everything, and keep it in view", () => {
-        [this.own.fits, this.followed] = [true, null];
-        this.fit(true);
-      });
-      this.addButton(map, "↔", "Measure: two clicks give a distance and a bearing", () => this.measure());
-      addControl(map, "topright", legend);
-    },
-
-    addButton(map, text, title, act) {
-      addControl(map, "topleft", () => {
-        const bar = L.DomUtil.create("div", "leaflet-bar map-tool");
-        const button = L.DomUtil.create("button", "", bar);
-        Object.assign(button, { type: "button", title, textContent: text });
-        button.setAttribute("aria-label", title);
-        L.DomEvent.disableClickPropagation(bar).on(button, "click", act);
-        return bar;
-      });
-    },
-
-    measure() {
-      const { map } = this.own;
-      this.own.ruler?.remove();
-      this.own.ruler = L.layerGroup().addTo(map);
-      map.once("click", ({ latlng: from }) => {
-        L.circleMarker(from, { radius: 4, color: "#d62728", interactive: false }).addTo(this.own.ruler);
-        map.once("click", ({ latlng: to }) => {
-          L.polyline([from, to], { color: "#d62728", weight: 2, interactive: false }).addTo(this.own.ruler);
-          const text = `${(map.distance(from, to) / 1000).toFixed(2)} km, ${bearing(from, to).toFixed(0)}°`;
-          L.popup().setLatLng(to).setContent(text).openOn(map);
-        });
-      });
-    },
-
-    tellCounts() {
-      const { receivers, rings } = this.own;
-      const shown = [...this.drawn().values()].map((session) => session.shown().length);
-      let ellipses = 0;
-      for (const fix of rings.keys()) ellipses += fix.rings.length + (fix.second ? 1 : 0);
-      this.counts = [
-        counted(receivers.length, "receiver", "receivers"),
-        counted(shown.filter(Boolean).length, "session", "sessions"),
-        counted(shown.reduce((sum, count) => sum + count, 0), "fix", "fixes"),
-        counted(ellipses, "ellipse", "ellipses"),
-      ].join(" · ");
-    },
-
     // --- Every second -----------------------------------------------------------------------------------------------
 
     tick() {
       this.tellBanner();
-      this.tellAge();
-      if (this.until_s === null) this.own.layer.redraw(); // Old fixes fade.
+      this.tellSessions();
+      this.tellDetails();
+      if (this.isLive()) this.own.layer.redraw(); // Old fixes fade.
     },
 
-    // Say why nothing arrives, whatever the reason.
+    // Say why nothing new appears, whatever the reason.
     tellBanner() {
-      const silent_s = performance.now() / 1000 - this.own.heard_s;
+      const silent_s = now_s() - this.own.heard_s;
       const { trouble, quiet_s } = this.panel;
       if (this.own.file) this.banner = { kind: "told", text: `Replaying ${this.replayed}: live results are not shown` };
-      else if (silent_s > SILENT_AFTER_S) this.banner = { kind: "ill", text: `The server of this page has been silent for ${duration(silent_s)}: the data shown is old` };
+      else if (silent_s > SILENT_AFTER_S) this.banner = { kind: "ill", text: `The server of this page has been silent for ${lib.duration(silent_s)}: the data shown is old` };
       else if (trouble) this.banner = { kind: "ill", text: trouble };
-      else if (quiet_s !== null && quiet_s >= QUIET_AFTER_S) this.banner = { kind: "quiet", text: `No results for ${duration(quiet_s)}: nobody is publishing, or no worker takes jobs` };
+      else if (this.until_s !== null) this.banner = { kind: "told", text: "Showing the past: press Live to see new fixes" };
+      else if (quiet_s !== null && quiet_s >= QUIET_AFTER_S) this.banner = { kind: "quiet", text: `No results for ${lib.duration(quiet_s)}: nobody is publishing, or no worker takes jobs` };
       else this.banner = null;
     },
   },
@@ -677,69 +697,3 @@ export default {
     this.stop();
   },
 };
-
-// Copy a text; returns whether the browser allows it. `navigator.clipboard` is missing on pages without HTTPS.
-function copy(text) {
-  const fill = (event) => {
-    event.clipboardData.setData("text/plain", text);
-    event.preventDefault();
-  };
-  document.addEventListener("copy", fill);
-  const copied = document.execCommand("copy");
-  document.removeEventListener("copy", fill);
-  return copied;
-}
-
-function addControl(map, position, make) {
-  const Control = L.Control.extend({ onAdd: make });
-  new Control({ position }).addTo(map);
-}
-
-function legend() {
-  const details = L.DomUtil.create("details", "map-legend");
-  details.append(Object.assign(document.createElement("summary"), { textContent: "Legend" }));
-  const list = document.createElement("dl");
-  for (const [sign, meaning] of [
-    ["▲", "a receiver that took part"],
-    ["●", "a fix; a colour per session. It fades as it grows old: to a quarter in 15 minutes"],
-    ["○", "a doubtful fix, its ellipse dashed: the receivers disagree, their places suit it badly, or the signals are unlike those of the training; a click says which"],
-    ["◉", "the newest fix of a session, with a rim"],
-    ["⬭", "an error ellipse: the transmitter lies within it with the stated probability, such as 95 %, if the model's uncertainty is right. Its half axes are the semi-axes that a click shows"],
-    ["◇", "a second position, which fits the same measurements"],
-    ["—", "the track: the position of a session, filtered from its fixes. In a replayed file, the line joins the fixes"],
-    ["■", "the end of the track, with a dotted ellipse; a click on a fix shows speed and course"],
-  ]) {
-    list.append(Object.assign(document.createElement("dt"), { textContent: sign }), Object.assign(document.createElement("dd"), { textContent: meaning }));
-  }
-  details.append(list);
-  L.DomEvent.disableClickPropagation(details);
-  return details;
-}
-
-function ago(seconds) {
-  return seconds < 5 ? "now" : duration(5 * Math.floor(seconds / 5)).replace(".0 ", " ");
-}
-
-function duration(seconds) {
-  const size = Math.abs(seconds);
-  for (const [unit, length] of [["years", 31557600], ["days", 86400], ["h", 3600], ["min", 60]]) {
-    if (size >= 2 * length) return `${(seconds / length).toFixed(1)} ${unit}`;
-  }
-  return size >= 1 ? `${seconds.toFixed(1)} s` : `${(seconds * 1000).toFixed(0)} ms`;
-}
-
-// Initial bearing of the great circle, degrees clockwise from north.
-function bearing(from, to) {
-  const [a, b, turn] = [from.lat, to.lat, to.lng - from.lng].map((degrees) => (degrees * Math.PI) / 180);
-  const angle = Math.atan2(Math.sin(turn) * Math.cos(b), Math.cos(a) * Math.sin(b) - Math.sin(a) * Math.cos(b) * Math.cos(turn));
-  return ((angle * 180) / Math.PI + 360) % 360;
-}
-
-function addRow(table, label, value) {
-  const row = table.insertRow();
-  const head = document.createElement("th");
-  head.scope = "row";
-  head.textContent = label;
-  row.append(head);
-  row.insertCell().append(value);
-}

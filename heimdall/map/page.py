@@ -15,8 +15,10 @@ import orjson
 from nicegui import app, events, ui
 from nicegui.element import Element
 
+from heimdall.geo.local_frame import LocalFrame
 from heimdall.map.feeds import Feeds
 from heimdall.map.panels import panel
+from heimdall.output.rows import COLUMNS, LOCAL_COLUMNS, LOCAL_SECOND_COLUMNS
 
 _HERE: Final = Path(__file__).parent
 _STATIC: Final = "/heimdall-map"
@@ -24,7 +26,7 @@ _MAP_EVERY_S: Final = 0.25
 _ANSWER_WITHIN_S: Final = 10.0
 _PANEL_EVERY_S: Final = 1.0
 _WORLD_ZOOM: Final = 2
-_OPTIONS: Final = {"preferCanvas": True, "zoomSnap": 0.5}
+_OPTIONS: Final = {"preferCanvas": True, "zoomSnap": 0.5, "worldCopyJump": True}
 """Leaflet map options. Half zoom steps fit the data more closely, which matters on a phone."""
 _STYLE: Final = (_HERE / "static" / "map.css").read_text(encoding="utf-8")
 
@@ -56,6 +58,8 @@ class LiveMap(Element, component="live_map.js"):
         self._props["files"] = _STATIC
         self._props["tiles"] = tiles.url
         self._props["attribution"] = tiles.attribution
+        self._props["metresPerDegree"] = LocalFrame().metres(1.0, 1.0)
+        self._props["columns"] = {"always": COLUMNS, "local": (*LOCAL_COLUMNS, *LOCAL_SECOND_COLUMNS)}
 
 
 def serve_page(feeds: Feeds, tiles: Tiles) -> None:

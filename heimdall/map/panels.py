@@ -1,5 +1,6 @@
 """Build the content of the live map's side panels, independently of the UI framework."""
 
+import re
 from typing import Any, Final
 
 from heimdall.map.entries import Failure
@@ -12,6 +13,8 @@ from heimdall.wire.text import printable
 
 _SHOWN: Final = 50
 _MS_PER_S: Final = 1000.0
+_PYTHON_DETAIL: Final = re.compile(r"\[Errno [^]]*\] | \('[^']*'(, \d+)+\)")
+"""The error number and the address tuple in the text of an `OSError`. Our own text already names the broker."""
 
 Row = dict[str, Any]
 
@@ -21,16 +24,18 @@ def panel(feeds: Feeds, now_s: float) -> dict[str, Any]:
 
     Returns:
         `status`, `well`, `trouble`, `quiet_s` (seconds since the last news from the workers; None while disconnected),
-        `gap`, `note`, and the rows `workers`, `models` and `errors`.
+        `gap`, `gaps`, `started_s`, `note`, and the rows `workers`, `models` and `errors`.
     """
     text, well = status(feeds, now_s)
     content: dict[str, Any] = _escaped(
         {
             "status": text,
             "well": well,
-            "trouble": feeds.trouble,
+            "trouble": feeds.trouble and _in_plain_words(feeds.trouble),
             "quiet_s": None if feeds.trouble else now_s - max(feeds.ready_s, feeds.state.heard_s),
             "gap": gap_note(feeds, now_s),
+            "gaps": feeds.gaps,
+            "started_s": feeds.started_s,
             "note": worker_note(feeds.workers),
             "workers": worker_rows(feeds.workers, now_s),
             "models": model_rows(feeds.state, now_s),
@@ -49,10 +54,14 @@ def _escaped(value: Any) -> Any:
     return printable(value) if isinstance(value, str) else value
 
 
+def _in_plain_words(reason: str) -> str:
+    return _PYTHON_DETAIL.sub("", reason)
+
+
 def status(feeds: Feeds, now_s: float) -> tuple[str, bool]:
     """Return a one-line summary of the broker connection and traffic, and whether the connection is healthy."""
     if feeds.trouble is not None:
-        return feeds.trouble, False
+        return _in_plain_words(feeds.trouble), False
     state = feeds.state
     figures = f"results {state.results} ({state.per_second(now_s):.1f} per second), errors {state.failed}"
     return f"{feeds.broker}: {figures}", True
@@ -66,7 +75,7 @@ def gap_note(feeds: Feeds, now_s: float) -> str:
     ago = _ago(ago_s)
     return (
         "Some results may be missing, because of an interruption that lasted until "
-        f"{ago if ago == 'now' else ago + ' ago'} ({feeds.gap})"
+        f"{ago if ago == 'now' else ago + ' ago'} ({_in_plain_words(feeds.gap)})"
     )
 
 
@@ -114,8 +123,9 @@ def _error_row(failure: Failure, now_s: float) -> Row:
     return {
         "id": failure.number,
         "job": problem_id(problem),
+        "session": problem.session_id,
         "error": f"{problem.reason or problem.code}: {problem.detail}",
-        "lines": problem_lines(problem),
+        "lines": [*problem_lines(problem), f"Session: {problem.session_id or 'none'}"],
         "last": _ago(now_s - failure.seen_s),
     }
 

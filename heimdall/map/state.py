@@ -22,6 +22,7 @@ from pydantic import BaseModel
 from heimdall.amqp.subscriber import RawEvent, read_event
 from heimdall.map.drawing import Drawn, drawn_fix, drawn_receivers
 from heimdall.map.entries import Failure, KeptFix, ModelSeen, Named, PlacedReceiver, Session, Undrawn, forget, refresh
+from heimdall.map.outlines import candidates_of
 from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import COMPLETE, CompleteEvent, FailedEvent
 from heimdall.wire.result import ModelReference
@@ -111,7 +112,8 @@ class LiveState:
             if isinstance(event := read_event(raw), CompleteEvent):
                 for identity, place in drawn_receivers(event.data).items():
                     self._see_receiver((event.data.publisher, identity), place, arrived_s)
-                self._see_fix(drawn_fix(event.data, self._tracks.update(event.data)), key, arrived_s)
+                track = self._tracks.update(event.data)
+                self._see_fix(drawn_fix(event.data, track, candidates_of(raw)), key, arrived_s)
 
     def forget(self, now_s: float) -> None:
         """Drop entries that were not updated for `limits.forget_s`."""
@@ -130,11 +132,12 @@ class LiveState:
             seen: the `change` number of the last update that the viewer received, or 0 at first.
 
         Returns:
-            `{change, sessions: {identity: {first, colour, name, publisher, age_s}}, fixes: [...],
+            `{change, now_s, sessions: {identity: {first, colour, name, publisher, age_s}}, fixes: [...],
             receivers: [...] | null}`, or None if nothing changed. `age_s` is the time since the session's last fix.
-            The viewer must drop fixes with a number below their session's `first`, and
-            sessions that are not listed. `receivers` holds all receivers, or null if they did not change. Fixes without
-            a session have an empty name. A viewer that is far behind gets the oldest fixes first.
+            Each fix has an `arrived_s`, on the clock of `now_s`. The viewer must drop fixes with a number below their
+            session's `first`, and sessions that are not listed. `receivers` holds all receivers, or null if they did
+            not change. Fixes without a session have an empty name. A viewer that is far behind gets the oldest fixes
+            first.
         """
         self.draw()
         if seen == self._changes:
@@ -147,6 +150,7 @@ class LiveState:
         return orjson.dumps(
             {
                 "change": sent[-1].number if more else self._changes,
+                "now_s": now_s,
                 "sessions": {kept.identity: _heading(kept, now_s) for kept in self.sessions.values()},
                 "fixes": [orjson.Fragment(fix.text) for fix in sent],
                 "receivers": self._places() if self._receivers_changed > seen else None,
@@ -218,7 +222,7 @@ class LiveState:
             return
         number = self._changed()
         session.keys.add(fix.key)
-        session.fixes.append(KeptFix(number, fix.key, fix.text(number, session.identity), fix.cot))
+        session.fixes.append(KeptFix(number, fix.key, fix.text(number, session.identity, now_s), fix.cot))
         if len(session.fixes) > self.limits.fixes_per_session:
             session.keys.discard(session.fixes.popleft().key)
 

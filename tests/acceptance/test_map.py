@@ -9,7 +9,6 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
@@ -21,19 +20,19 @@ import aio_pika
 import httpx
 import pytest
 from selenium import webdriver
-from selenium.webdriver import ActionChains
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
 from bench.map.endurance import endure
 from bench.map.load import fill
-from examples.map.browser import counts, emulate, results_shown, screenshot, until
+from examples.map.browser import counts, emulate, screenshot, until
 from examples.map.demo import RunningMap, running_map
 from heimdall.output.static_map import write_map
 from heimdall.wire.events import EXCHANGE
 from tests.chaos.passages import through
 from tests.support.answers import EUROPE, MARKUP, second_position, timed
 from tests.support.axe import axe_source, violations
+from tests.support.map_page import Page, loaded, requested
 from tests.support.models import metadata, tone
 from tests.support.stack import management
 from tests.support.station import PATIENCE_S, Publisher, Station
@@ -44,145 +43,8 @@ OUT = Path("out/map")
 KEEP = 4
 AWAY_S = 6.0
 """Duration of a simulated disconnection, in seconds. It exceeds NiceGUI's default reconnect timeout."""
-OWN = "getElement(Number(document.querySelector('.map-overlay').id.slice(1))).own"
+PYTHON_OBJECT = re.compile(r"Error\(|Errno|<\w+:|\(\d+, ")
 HOSTILE = "<img src=x onerror='window.hacked=1'>"
-
-
-@dataclass
-class Page:
-    """Page object that drives the live map in a browser."""
-
-    driver: webdriver.Chrome
-    map: RunningMap
-
-    def until_shown(self, **expected: int) -> None:
-        """Wait until the map shows the expected numbers of fixes, sessions and other items."""
-        shown: dict[str, int] = {}
-
-        def counts_match() -> bool:
-            shown.update(counts(self.driver))
-            return expected.items() <= shown.items()
-
-        assert until(counts_match, PATIENCE_S), f"{shown}, not {expected}\n{self.map.process.log_tail()}"
-
-    def text(self, selector: str) -> str:
-        """Return an element's text, or an empty string if the element does not exist.
-
-        The element is looked up on each call, because the page constantly rebuilds its table rows.
-        """
-        script = "return document.querySelector(arguments[0])?.innerText.replaceAll('\\t', ' ') ?? ''"
-        return str(self.driver.execute_script(script, selector))
-
-    def press(self, selector: str, holding: str = "") -> None:
-        """Click the first element that matches `selector` and contains the text `holding`."""
-        script = """
-            const found = [...document.querySelectorAll(arguments[0])];
-            const wanted = found.find((element) => element.textContent.includes(arguments[1]));
-            wanted?.click();
-            return wanted !== undefined;
-        """
-        assert until(lambda: self.driver.execute_script(script, selector, holding), PATIENCE_S), (selector, holding)
-
-    def until_contains(self, selector: str, *words: str) -> str:
-        """Wait until an element's text contains all the given words, and return the text."""
-        assert until(lambda: all(word in self.text(selector) for word in words), PATIENCE_S), self.text(selector)
-        return self.text(selector)
-
-    def click_at(self, latitude: float, longitude: float) -> None:
-        """Click the map at a geographic position."""
-        box, x, y = self.driver.execute_script(
-            """
-            const box = document.querySelector(".leaflet-container");
-            const point = getElement(Number(box.id.slice(1))).map.latLngToContainerPoint([arguments[0], arguments[1]]);
-            return [box, point.x - box.clientWidth / 2, point.y - box.clientHeight / 2];
-            """,
-            latitude,
-            longitude,
-        )
-        ActionChains(self.driver).move_to_element_with_offset(box, round(x), round(y)).click().perform()
-
-    def at_rest(self) -> None:
-        """Wait until all animations have finished."""
-        script = """
-            const done = arguments[0];
-            Promise.all(document.getAnimations().map((animation) => animation.finished.catch(() => null)))
-                .then(() => done());
-        """
-        self.driver.execute_async_script(script)
-
-    def check(self, source: str) -> None:
-        """Check that axe-core finds no accessibility violation in the current view."""
-        self.at_rest()
-        wrong = violations(self.driver, source)
-        assert not wrong, wrong
-
-    def box(self, selector: str) -> list[int]:
-        """Return the width and height of an element in pixels."""
-        script = "const { width, height } = document.querySelector(arguments[0]).getBoundingClientRect();"
-        return list(self.driver.execute_script(f"{script} return [Math.round(width), Math.round(height)]", selector))
-
-    def width(self) -> int:
-        """Return the scrollable width of the document in pixels."""
-        return int(self.driver.execute_script("return document.documentElement.scrollWidth"))
-
-    def visible(self, selector: str) -> bool:
-        """Return whether an element is visible."""
-        return bool(self.driver.find_element(By.CSS_SELECTOR, selector).is_displayed())
-
-    def type(self, selector: str, text: str) -> None:
-        """Replace the text of an input field by typing."""
-        field = self.driver.find_element(By.CSS_SELECTOR, selector)
-        field.send_keys(Keys.CONTROL, "a")  # `clear` is no input event, so the page would write the old text again.
-        field.send_keys(text)
-
-    def show_only(self, name: str) -> None:
-        """Filter the sessions by name, which hides those created by other tests."""
-        self.type("input[aria-label='Filter sessions by name']", name)
-
-    def slide(self, selector: str, value: int) -> None:
-        """Move a slider."""
-        script = """
-            const slider = document.querySelector(arguments[0]);
-            slider.value = arguments[1];
-            slider.dispatchEvent(new Event("input", { bubbles: true }));
-        """
-        self.driver.execute_script(script, selector, value)
-
-    def focused(self) -> str:
-        """Return the text of the focused element."""
-        return str(self.driver.execute_script("return document.activeElement.textContent.trim()"))
-
-    def tab_to(self, there: Callable[[], bool], *, backwards: bool = False) -> bool:
-        """Press the Tab key until the predicate `there` returns true, and return whether it ever did."""
-        for _ in range(200):
-            if there():
-                return True
-            keys = ActionChains(self.driver)
-            if backwards:
-                keys.key_down(Keys.SHIFT)
-            keys.send_keys(Keys.TAB)
-            if backwards:
-                keys.key_up(Keys.SHIFT)
-            keys.perform()
-        return False
-
-    def close_details(self) -> None:
-        """Close the details popup, which would otherwise cover nearby fixes."""
-        self.press(".leaflet-popup-close-button")
-        assert until(lambda: not self.text(".fix-details"), PATIENCE_S)
-
-
-def requested(driver: webdriver.Chrome) -> set[str]:
-    """Return the URLs that the browser has requested since the last call."""
-    entries = [json.loads(entry["message"])["message"] for entry in driver.get_log("performance")]
-    return {entry["params"]["request"]["url"] for entry in entries if entry["method"] == "Network.requestWillBeSent"}
-
-
-def loaded(driver: webdriver.Chrome, live_map: RunningMap) -> Page:
-    """Open the live map in the browser and wait until it shows its result count."""
-    driver.get(live_map.url)
-    assert until(lambda: results_shown(driver) is not None, PATIENCE_S), live_map.process.log_tail()
-    return Page(driver, live_map)
 
 
 @pytest.fixture(scope="module")
@@ -262,7 +124,7 @@ async def test_only_the_most_recent_fixes_of_a_session_are_kept(page: Page, jobs
 
 
 async def test_html_in_a_session_name_is_shown_as_text(page: Page, jobs: Publisher) -> None:
-    """HTML in a session name is displayed literally in the sidebar and the popup, and is never executed."""
+    """HTML in a session name is displayed literally in the list and the details, and is never executed."""
     await located(jobs, HOSTILE, 0)
     page.until_contains(".map-sessions", HOSTILE)
     page.press(".map-sessions tbody button", HOSTILE)
@@ -314,9 +176,9 @@ def test_map_works_with_custom_tiles_and_a_read_only_broker_user(
 
 @pytest.mark.slow
 async def test_map_has_no_accessibility_violations(page: Page, jobs: Publisher, tmp_path: Path) -> None:
-    """axe-core finds no violations at any screen size, in either theme, or with a popup open."""
+    """axe-core finds no violations at any screen size, in either theme, or with details open."""
     source = axe_source(tmp_path)
-    await located(jobs, "readable", 0)
+    result = await located(jobs, "readable", 0)
     refused = (await jobs.locate(tone(n=100))).json
     page.until_contains(".map-errors", refused["job_id"])
     page.press(".map-legend summary")
@@ -326,12 +188,14 @@ async def test_map_has_no_accessibility_violations(page: Page, jobs: Publisher, 
             for _ in ("dark", "light"):
                 page.press(".map-head button")
                 page.press(".map-sessions tbody button", "readable")
+                page.until_contains(".fix-details", "Session readable")
+                page.look_at(**_place(result), zoom=15)  # So that no receiver happens to lie half beneath a control.
                 page.check(source)
                 page.close_details()
                 if phone:
-                    page.press(".map-menu", "Results")
                     page.check(source)
-                    page.press(".map-menu", "Close")
+                    page.press(".map-menu")
+                    page.check(source)
         page.press(".map-errors tbody button", refused["job_id"])
         page.check(source)
     finally:
@@ -353,8 +217,7 @@ async def test_map_fills_the_screen_on_a_phone(page: Page, jobs: Publisher) -> N
         page.at_rest()
         assert page.visible("#map-side")
         assert page.box("#map-side")[0] == 390
-        page.press(".map-sessions tbody button", "mobile")
-        page.until_contains(".fix-details", "Session mobile")
+        page.press(".map-menu", "Close")
         page.at_rest()
         assert not page.visible("#map-side")
     finally:
@@ -363,16 +226,19 @@ async def test_map_fills_the_screen_on_a_phone(page: Page, jobs: Publisher) -> N
 
 @pytest.mark.slow
 async def test_sessions_and_fixes_can_be_navigated_by_keyboard(page: Page, jobs: Publisher) -> None:
-    """Tab and Enter suffice to select a session, open its newest fix and step to the previous fix."""
+    """A session's Earlier button is one tab away and keeps the focus, and Escape returns to the session."""
     first = await located(jobs, "typed", 0)
     second = await located(jobs, "typed", 2)
     page.until_contains(".map-sessions", "typed")
     assert page.tab_to(lambda: page.focused() == "typed"), page.focused()
-    ActionChains(page.driver).send_keys(Keys.ENTER).perform()
+    page.keys(Keys.ENTER)
     page.until_contains(".fix-details", second["job_id"])
-    assert page.tab_to(lambda: page.focused() == "Earlier", backwards=True), page.focused()
-    ActionChains(page.driver).send_keys(Keys.ENTER).perform()
+    page.keys(Keys.TAB, Keys.ENTER)
     page.until_contains(".fix-details", first["job_id"])
+    page.keys(Keys.ENTER)  # There is no earlier fix.
+    assert page.focused() == "Earlier"
+    page.keys(Keys.ESCAPE)
+    assert (page.focused(), page.text(".fix-details")) == ("typed", "")
 
 
 @pytest.mark.slow
@@ -400,7 +266,7 @@ async def test_uploaded_file_can_be_replayed_with_the_time_slider(page: Page, jo
             feature["properties"]["capture_time"] = f"2026-01-01T00:00:{10 * number:02}Z"
             text += "\x1e" + json.dumps(feature) + "\n"
     (tmp_path / "tape.geojsonl").write_text(text, encoding="utf-8")
-    page.driver.find_element(By.CSS_SELECTOR, ".map-file input").send_keys(str(tmp_path / "tape.geojsonl"))
+    page.replay(tmp_path / "tape.geojsonl")
     page.until_shown(sessions=1, fixes=3)
     page.until_contains(".map-banner", "Replaying tape.geojsonl")
     page.slide(".map-time input", 600)
@@ -423,7 +289,7 @@ def test_invalid_file_shows_an_error_and_is_not_replayed(page: Page, tmp_path: P
         ("b.geojson", "{}", "contains no fixes"),
     ):
         (tmp_path / name).write_text(text, encoding="utf-8")
-        page.driver.find_element(By.CSS_SELECTOR, ".map-file input").send_keys(str(tmp_path / name))
+        page.replay(tmp_path / name)
         page.until_contains("#map-side .map-note[role=status]", name, message)
     assert not page.text(".map-banner").startswith("Replaying")
 
@@ -435,14 +301,12 @@ async def test_visible_fixes_can_be_exported(page: Page, jobs: Publisher, tmp_pa
     page.until_contains(".map-sessions", "saved")
     page.show_only("saved")
     page.until_shown(sessions=1)
-    page.driver.execute_cdp_cmd("Browser.setDownloadBehavior", {"behavior": "allow", "downloadPath": str(tmp_path)})
     for kind, name in (("GeoJSON", "heimdall.geojson"), ("CSV", "heimdall.csv"), ("CoT", "heimdall.cot.xml")):
-        page.press("#map-side button", kind)
-        assert until(lambda name=name: (tmp_path / name).is_file(), PATIENCE_S), kind
+        page.export(kind, tmp_path / name)
     collection = json.loads((tmp_path / "heimdall.geojson").read_text())
     assert [feature["properties"]["job_id"] for feature in collection["features"]] == 3 * [result["job_id"]]
     head, row = csv.reader((tmp_path / "heimdall.csv").read_text().splitlines())
-    assert dict(zip(head, row, strict=True))["job"] == result["job_id"]
+    assert dict(zip(head, row, strict=True))["job_id"] == result["job_id"]
     assert dict(zip(head, row, strict=True))["warnings"] == collection["features"][-1]["properties"]["warnings"]
     event = ET.fromstring((tmp_path / "heimdall.cot.xml").read_text())
     assert event.get("uid") == "heimdall.saved"
@@ -490,10 +354,12 @@ async def test_map_warns_of_missing_results_and_broker_failures(
             page = loaded(driver, live_map)
             assert until(is_ready, PATIENCE_S)
             await channel.exchange_delete(EXCHANGE)
-            page.until_contains(".map-banner.ill", EXCHANGE)
+            assert not PYTHON_OBJECT.search(page.until_contains(".map-banner.ill", EXCHANGE))
             assert not is_ready()
             await channel.declare_exchange(EXCHANGE, "topic", durable=True)
             page.until_contains(".map-gap", "results may be missing")
+            proxy.reset_all()
+            assert not PYTHON_OBJECT.search(page.until_contains(".map-banner.missed", "onnection reset"))
             await teller.locate("after-the-gap")
             page.until_shown(fixes=1)
             page.until_contains(".map-banner", "No results for")
@@ -532,9 +398,8 @@ async def test_receivers_with_the_same_name_keep_their_own_positions_on_the_map(
     """Each fix is linked to its own receiver's position, even if receivers share an id or have moved."""
 
     def joined() -> list[float]:
-        return list(
-            page.driver.execute_script(f"return {OWN}.open.lines.getLayers().map((l) => l.getLatLngs()[1].lng)")
-        )
+        lines = "own.ellipses.drawn.get(own.selected).group.getLayers().map((line) => line.getLatLngs?.()[1]?.lng)"
+        return [longitude for longitude in page.own(lines) if longitude is not None]
 
     page.show_only("same-")
     for number, (publisher, longitude) in enumerate([("alice", 7.0), ("bob", 8.0), ("bob", 9.0)]):
@@ -548,7 +413,7 @@ async def test_receivers_with_the_same_name_keep_their_own_positions_on_the_map(
     assert joined() == [7.0]
     page.press(".map-sessions tbody button", "bob")
     assert joined() == [9.0]
-    page.press(".leaflet-popup:last-child .map-row button", "Earlier")  # the popup before it is still fading out
+    page.press(".map-details button", "Earlier")
     assert joined() == [8.0]
 
 
@@ -579,9 +444,9 @@ async def test_track_and_alternative_position_are_drawn(page: Page, events: Tell
         }
         other = second_position(45.01, 7.6) if second == KEEP - 1 else None
         await events.locate(f"t{second}", session_id="tracked", second_position=other, flags=["novel"], **changes)
-    page.until_shown(fixes=KEEP, ellipses=1)
-    page.driver.execute_script(f"{OWN}.fits = false; {OWN}.map.setView([45.01, 7.62], 13, {{animate: false}})")
-    assert page.driver.execute_script(f"return [...{OWN}.rings.values()].map((ring) => ring.getLayers().length)") == [2]
+    page.until_shown(fixes=KEEP, ellipses=2)
+    page.look_at(45.01, 7.62, 13)
+    assert page.own("[...own.ellipses.drawn.values()].map(({ group }) => group.getLayers().length)") == [3]
     page.click_at(45.01, 7.6)
     page.until_contains(".fix-details", "Also fits 45.010000° N", f"Track {KEEP} fixes", "m/s", "Warnings novel")
     screenshot(page.driver, OUT / "track.png")

@@ -3,7 +3,6 @@
 // Leaflet keeps an object and a style per marker, which is too slow with tens of thousands of fixes. Here each fix is
 // projected once, at zoom 0; drawing only scales and shifts it.
 
-export const COLOURS = ["#1f77b4", "#d62728", "#2ca02c", "#9467bd", "#ff7f0e", "#17becf", "#8c564b", "#e377c2", "#bcbd22", "#5254a3"];
 const PADDING = 0.2; // Fraction of the map's size, drawn beyond its edges so that it can be dragged.
 const FIXES_PER_FRAME = 2000;
 const REACH_PX = 10;
@@ -11,14 +10,21 @@ const FADES_OVER_S = 900;
 const FAINTEST = 0.25;
 const SHADES = 6;
 const TURN = 2 * Math.PI;
+const WORLD_PX = 256; // The world's width at zoom 0.
+const FIX_PX = 3.5;
+const NEWEST_PX = 7; // Large enough to cover the end of a track at the same place.
+const ABOVE_MARKERS = 620; // Between Leaflet's markers and its tooltips, so that nothing is painted into a hollow fix.
 
+// `look` has the functions `sessions()`, `newest(fixes)`, `age_s(fix)` and `colours()`, which gives `ink` and `paper`.
 export function makeFixLayer(look) {
   const Layer = L.Layer.extend({
     onAdd(map) {
       this.canvas = L.DomUtil.create("canvas", "fix-canvas");
       this.canvas.setAttribute("aria-hidden", "true");
       this.next = document.createElement("canvas");
-      map.getPane("overlayPane").append(this.canvas);
+      const pane = map.createPane("fixes");
+      pane.style.zIndex = ABOVE_MARKERS;
+      pane.append(this.canvas);
       map.on("moveend zoomend viewreset resize", this.restart, this);
       map.on("zoomstart", this.hide, this); // The drawing fits only one zoom level.
       this.restart();
@@ -50,7 +56,7 @@ export function makeFixLayer(look) {
       this.waiting ??= this.begin();
       for (let left = FIXES_PER_FRAME; left > 0 && this.waiting.length; ) {
         const session = this.waiting.shift();
-        this.drawSession(this.next.getContext("2d"), session, this.at, this.now_s);
+        this.drawSession(this.next.getContext("2d"), session, this.at);
         left -= session.fixes.length;
       }
       if (!this.waiting.length) this.show();
@@ -64,13 +70,15 @@ export function makeFixLayer(look) {
       const ratio = window.devicePixelRatio || 1;
       Object.assign(this.next, { width: this.size.x * ratio, height: this.size.y * ratio }); // This also clears the canvas.
       this.next.getContext("2d").setTransform(ratio, 0, 0, ratio, 0, 0);
-      const origin = this._map.getPixelOrigin().add(this.corner);
-      this.at = { scale: this._map.getZoomScale(this._map.getZoom(), 0), x: origin.x, y: origin.y };
-      this.now_s = look.now_s();
+      this.at = projection(this._map, this.corner);
+      this.newest = [];
       this.stale = false;
       return [...look.sessions()];
     },
     show() {
+      // The newest fixes come last, so that no other session covers them. A doubtful one must never look filled.
+      this.newest.sort((fix, other) => fix.doubtful - other.doubtful);
+      for (const fix of this.newest) drawNewest(this.next.getContext("2d"), fix, this.at, look.colours());
       const { width, height } = this.next;
       Object.assign(this.canvas, { width, height });
       Object.assign(this.canvas.style, { width: `${this.size.x}px`, height: `${this.size.y}px`, visibility: "visible" });
@@ -78,41 +86,29 @@ export function makeFixLayer(look) {
       this.canvas.getContext("2d").drawImage(this.next, 0, 0);
       this.waiting = null;
     },
-    drawSession(context, session, at, now_s) {
+    drawSession(context, session, at) {
       const shown = session.shown();
-      context.strokeStyle = context.fillStyle = session.colour;
+      if (!shown.length) return;
+      const { ink, paper } = look.colours();
       const track = shown.map((fix) => fix.track).filter(Boolean);
+      context.strokeStyle = context.fillStyle = session.colour;
       if (session.name) drawTrack(context, track.length ? track : shown, at);
-      // Few shades, so that the style rarely changes. Doubtful fixes are drawn as circles below.
-      let shade = -1;
-      for (const fix of shown) {
-        if (fix.doubtful) continue;
-        const wanted = Math.round(SHADES * strength(fix, now_s));
-        if (wanted !== shade) {
-          if (shade >= 0) context.fill();
-          context.globalAlpha = wanted / SHADES;
-          context.beginPath();
-          shade = wanted;
-        }
-        const [x, y] = place(fix, at);
-        context.moveTo(x + 3.5, y);
-        context.arc(x, y, 3.5, 0, TURN);
-      }
-      if (shade >= 0) context.fill();
-      drawHollow(context, shown.filter((fix) => fix.doubtful), at);
-      drawSecond(context, shown.map((fix) => fix.second).filter(Boolean), at);
+      context.lineWidth = 1.5;
+      drawFaded(context, shown.filter((fix) => !fix.doubtful), at, look.age_s, () => context.fill());
       context.globalAlpha = 1;
-      if (shown.length) drawNewest(context, shown.at(-1), at, look.ink());
-      if (track.length) drawTrackEnd(context, track.at(-1), at, look.ink());
+      if (track.length) drawTrackEnd(context, track.at(-1), at, ink);
+      context.fillStyle = paper;
+      drawAlternatives(context, shown.flatMap((fix) => fix.alternatives), at);
+      drawFaded(context, shown.filter((fix) => fix.doubtful), at, look.age_s, () => paintHollow(context));
+      this.newest.push(look.newest(shown));
     },
     // The fix nearest to a point of the map's container, or undefined.
     nearest(point) {
-      const origin = this._map.getPixelOrigin().add(this._map.containerPointToLayerPoint([0, 0]));
-      const at = { scale: this._map.getZoomScale(this._map.getZoom(), 0), x: origin.x, y: origin.y };
+      const at = projection(this._map, this._map.containerPointToLayerPoint([0, 0]));
       let [found, best] = [undefined, REACH_PX ** 2];
       for (const session of look.sessions()) {
         for (const fix of session.shown()) {
-          for (const mark of fix.second ? [fix, fix.second] : [fix]) {
+          for (const mark of [fix, ...fix.alternatives]) {
             const [x, y] = place(mark, at);
             const distance = (x - point.x) ** 2 + (y - point.y) ** 2;
             if (distance <= best) [found, best] = [fix, distance];
@@ -125,107 +121,83 @@ export function makeFixLayer(look) {
   return new Layer();
 }
 
-// The fixes of one source, in order of time.
-export class Session {
-  constructor({ name, publisher, colour }, isShown) {
-    Object.assign(this, { name, publisher, colour: COLOURS[colour], isShown });
-    this.fixes = [];
-    this.numbers = new Map();
-    this.heard_s = 0;
-  }
-
-  add(map, fix) {
-    if (this.numbers.has(fix.number)) return;
-    for (const mark of [fix, fix.second, fix.track].filter(Boolean)) {
-      const { x, y } = map.project(mark.at, 0);
-      Object.assign(mark, { x, y });
-    }
-    this.numbers.set(fix.number, fix);
-    let place = this.fixes.length; // Most fixes arrive in order.
-    while (place && later(this.fixes[place - 1], fix)) place--;
-    this.fixes.splice(place, 0, fix);
-  }
-
-  // Drop the fixes with numbers below `first`.
-  dropBelow(first) {
-    let dropped = false;
-    for (const number of this.numbers.keys()) {
-      if (number >= first) break; // A Map keeps the order of insertion, and numbers only increase.
-      this.numbers.delete(number);
-      dropped = true;
-    }
-    if (dropped) this.fixes = this.fixes.filter((fix) => this.numbers.has(fix.number));
-  }
-
-  shown() {
-    return this.isShown(this);
-  }
+// What `place` needs to find a fix's pixel, counted from a point of the map's layer.
+function projection(map, corner) {
+  const { x, y } = map.getPixelOrigin().add(corner);
+  return { x, y, scale: map.getZoomScale(map.getZoom(), 0), centre: map.project(map.getCenter(), 0).x };
 }
 
-// The number of fixes up to and including a time; the fixes must be sorted.
-export function upTo(fixes, time_s) {
-  let [low, high] = [0, fixes.length];
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (fixes[middle].time_s <= time_s) low = middle + 1;
-    else high = middle;
-  }
-  return low;
-}
-
-function later(fix, other) {
-  return fix.time_s > other.time_s || (fix.time_s === other.time_s && fix.number > other.number);
-}
-
-function strength(fix, now_s) {
-  return Math.max(FAINTEST, 1 - Math.max(0, now_s - fix.time_s) / FADES_OVER_S);
-}
-
+// The pixel of a fix, in the copy of the world that is in view.
 function place(fix, at) {
-  return [fix.x * at.scale - at.x, fix.y * at.scale - at.y];
+  const x = fix.x + WORLD_PX * Math.round((at.centre - fix.x) / WORLD_PX);
+  return [x * at.scale - at.x, fix.y * at.scale - at.y];
 }
 
 function drawTrack(context, fixes, at) {
   context.globalAlpha = 0.5;
   context.lineWidth = 2;
   context.beginPath();
-  for (const fix of fixes) context.lineTo(...place(fix, at));
-  context.stroke();
-}
-
-function drawHollow(context, fixes, at) {
-  context.globalAlpha = 0.9;
-  context.lineWidth = 1.5;
-  context.beginPath();
+  let previous = NaN;
   for (const fix of fixes) {
     const [x, y] = place(fix, at);
-    context.moveTo(x + 3.5, y);
-    context.arc(x, y, 3.5, 0, TURN);
+    if (Math.abs(x - previous) < (WORLD_PX * at.scale) / 2) context.lineTo(x, y);
+    else context.moveTo(x, y); // The track's start, or its way round the back of the world.
+    previous = x;
   }
   context.stroke();
 }
 
-function drawSecond(context, positions, at) {
+// Trace the fixes' circles, and call `paint` for each run of the same shade. With few shades, the style rarely changes.
+function drawFaded(context, fixes, at, age_s, paint) {
+  let shade = null;
+  for (const fix of fixes) {
+    const wanted = Math.round(SHADES * Math.max(FAINTEST, 1 - Math.max(0, age_s(fix)) / FADES_OVER_S));
+    if (wanted !== shade) {
+      if (shade !== null) paint();
+      context.globalAlpha = wanted / SHADES;
+      context.beginPath();
+      shade = wanted;
+    }
+    const [x, y] = place(fix, at);
+    context.moveTo(x + FIX_PX, y);
+    context.arc(x, y, FIX_PX, 0, TURN);
+  }
+  if (shade !== null) paint();
+}
+
+// Only the outline fades. The inside stays opaque, or a track or an ellipse would show through and fill it.
+function paintHollow(context) {
+  const strength = context.globalAlpha;
+  context.globalAlpha = 1;
+  context.fill();
+  context.globalAlpha = strength;
+  context.stroke();
+}
+
+function drawAlternatives(context, positions, at) {
   context.beginPath();
   for (const position of positions) {
     const [x, y] = place(position, at);
     context.moveTo(x, y - 6);
     for (const [right, down] of [[6, 0], [0, 6], [-6, 0], [0, -6]]) context.lineTo(x + right, y + down);
   }
-  context.stroke();
+  paintHollow(context);
 }
 
 function drawTrackEnd(context, end, at, ink) {
   const [x, y] = place(end, at);
   context.fillStyle = ink;
-  context.fillRect(x - 3.5, y - 3.5, 7, 7);
+  context.fillRect(x - FIX_PX, y - FIX_PX, 2 * FIX_PX, 2 * FIX_PX);
 }
 
-function drawNewest(context, fix, at, ink) {
-  context.strokeStyle = ink;
-  context.lineWidth = 2;
-  context.beginPath();
-  context.arc(...place(fix, at), 6, 0, TURN);
-  if (!fix.doubtful) context.fill();
-  context.stroke();
+// Discs on top of each other: the rim, the session's colour, and the hollow of a doubtful fix.
+function drawNewest(context, fix, at, { ink, paper }) {
+  const discs = [[ink, NEWEST_PX + 1.5], [fix.owner.colour, NEWEST_PX], ...(fix.doubtful ? [[paper, NEWEST_PX - 2]] : [])];
+  context.globalAlpha = 1;
+  for (const [colour, radius] of discs) {
+    context.fillStyle = colour;
+    context.beginPath();
+    context.arc(...place(fix, at), radius, 0, TURN);
+    context.fill();
+  }
 }

@@ -273,7 +273,7 @@ def test_result_rate_counts_only_completed_seconds() -> None:
     assert state.per_second(200.0) == 0.0
 
 
-def test_fix_update_includes_the_details_for_its_popup() -> None:
+def test_fix_update_includes_its_details() -> None:
     """A fix is sent with its position, time, outlines, and text rows for ellipses, model and warnings."""
     state = LiveState(MapLimits())
     ellipses = [{**ELLIPSE, "confidence": 0.5, "semi_major_m": 900.0}, ELLIPSE]
@@ -282,7 +282,7 @@ def test_fix_update_includes_the_details_for_its_popup() -> None:
     rows = dict(drawn["rows"])
     assert drawn["at"] == [45.044, 7.672]
     assert (drawn["captured"], drawn["age_ms"]) == ("2026-01-09T15:00:02.123456789Z", 877.0)
-    assert drawn["rings"] == [{"confidence": 0.95, "geometry": RING}]
+    assert drawn["rings"] == [{"kind": "ellipse", "confidence": 0.95, "geometry": RING}]
     assert [label for label in rows if label.endswith("ellipse")] == ["95 % ellipse", "50 % ellipse"]
     assert rows["95 % ellipse"] == "±2.41 km by ±850 m, long axis at 31°, 6.4 km²"
     assert rows["Model"] == "demo version 3 (production)"
@@ -324,6 +324,22 @@ def test_status_line_shows_the_connection_state(feeds: Feeds) -> None:
     assert status(feeds, 100.0) == ("connecting to the broker", False)
     feeds.lost = None
     assert status(feeds, 101.0) == ("amqp://me@broker/: results 1 (0.1 per second), errors 1", True)
+
+
+@pytest.mark.parametrize(
+    ("reason", "shown"),
+    [
+        ("[Errno 111] Connect call failed ('127.0.0.1', 5672)", "Connect call failed"),
+        ("[Errno 111] Connect call failed ('::1', 5672, 0, 0)", "Connect call failed"),
+        ("[Errno 320] CONNECTION_FORCED - closed (by an operator)", "CONNECTION_FORCED - closed (by an operator)"),
+    ],
+)
+def test_connection_problems_are_shown_without_python_objects(feeds: Feeds, reason: str, shown: str) -> None:
+    """The banner, the status line and the note on a gap give the reason in words."""
+    feeds.lost = feeds.gap = reason
+    assert (panel(feeds, 100.0)["trouble"], panel(feeds, 100.0)["status"]) == (shown, shown)
+    feeds.lost, feeds.ready_s = None, 99.0
+    assert panel(feeds, 100.0)["gap"].endswith(f"({shown})")
 
 
 def test_idle_time_is_reported_only_while_connected(feeds: Feeds) -> None:
@@ -415,7 +431,7 @@ def test_fix_update_includes_the_track_point_and_the_ambiguous_second_position()
     assert dict(outlier["rows"])["Track"].startswith("4 fixes, ")
     assert (late["track"], lone["track"], late["second"]) == (None, None, None)
     assert lone["second"]["at"] == [-17.0, 179.99]
-    assert all(179.9 < longitude < 180.1 for _, longitude in lone["second"]["ring"])
+    assert all(179.9 < longitude < 180.1 for longitude, _ in lone["second"]["ring"]["coordinates"][0])
 
 
 def test_local_model_is_shown_without_a_version() -> None:

@@ -1,0 +1,71 @@
+"""The outlines of the ellipses that the live map draws, as GeoJSON geometries."""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import orjson
+from pydantic import BaseModel, TypeAdapter, ValidationError
+
+from heimdall.amqp.subscriber import RawEvent
+from heimdall.geo.ellipse import ErrorEllipse
+from heimdall.geo.ring import coordinate_decimals
+from heimdall.output.event_data import Located, ellipse_ring
+from heimdall.tracking.track import TrackPoint
+from heimdall.wire.result import Coordinates, Ellipse
+
+
+class Candidate(BaseModel):
+    """One of the likely positions of a doubtful fix, with its own small ellipse."""
+
+    position: Coordinates
+    ellipse: Ellipse
+
+
+_CANDIDATES: Final = TypeAdapter(list[Candidate])
+
+
+def candidates_of(raw: RawEvent) -> list[Candidate]:
+    """Return the likely positions in a valid result event, best first. Most fixes have none."""
+    try:
+        return _CANDIDATES.validate_python(orjson.loads(raw.body)["data"].get("candidates", []), extra="ignore")
+    except ValidationError:
+        return []
+
+
+def rings_of(fix: Located, candidates: Sequence[Candidate]) -> list[dict[str, Any]]:
+    """Return a fix's ellipses, largest first, and then those of its candidates.
+
+    Each has a `geometry`, and the properties `kind`, `confidence` and, for a candidate, `rank`. The geometries are the
+    result's own. They are computed here only if it has none, as a compact result does.
+    """
+    ellipses = _stated_rings(fix, "ellipse") or [
+        {"kind": "ellipse", "confidence": ellipse.confidence, "geometry": outline(fix.position, ellipse)}
+        for ellipse in sorted(fix.ellipses, key=lambda ellipse: -ellipse.confidence)
+    ]
+    small = _stated_rings(fix, "candidate") or [
+        {
+            "kind": "candidate",
+            "rank": rank,
+            "confidence": candidate.ellipse.confidence,
+            "geometry": outline(candidate.position, candidate.ellipse),
+        }
+        for rank, candidate in enumerate(candidates, 1)
+    ]
+    return ellipses + small
+
+
+def outline(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllipse) -> dict[str, Any]:
+    """Return an ellipse as a polygon. It is not cut at the antimeridian, so its longitudes may exceed ±180°."""
+    decimals = coordinate_decimals(ellipse.semi_minor_m)
+    ring = [(round(east, decimals), round(north, decimals)) for north, east in ellipse_ring(centre, ellipse)]
+    return {"type": "Polygon", "coordinates": [ring]}
+
+
+def _stated_rings(fix: Located, kind: str) -> list[dict[str, Any]]:
+    rings = []
+    for feature in fix.geojson.get("features", ()):
+        geometry, properties = feature.get("geometry") or {}, feature.get("properties") or {}
+        if properties.get("kind") == kind and geometry.get("type") in ("Polygon", "MultiPolygon"):
+            kept = {name: properties[name] for name in ("kind", "rank", "confidence") if name in properties}
+            rings.append(kept | {"geometry": geometry})
+    return rings

@@ -52,7 +52,7 @@ SLOW = (
     "*/test_deploy*",
     "*/test_alerts.py",
     "*/test_bench.py",
-    "acceptance/test_map.py",
+    "acceptance/test_map*.py",
     "acceptance/test_page.py",
     "acceptance/test_*abuse.py",
     "acceptance/test_hostile.py",

@@ -6,12 +6,10 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from threading import Thread
 from typing import Any
 from urllib.parse import urlsplit
 from uuid import uuid4
@@ -19,13 +17,11 @@ from uuid import uuid4
 import httpx
 import psutil
 import pytest
-from selenium import webdriver
-from selenium.webdriver.common.by import By
 
 from tests.support.gateways import ALICE, BOB, OPERATOR, RunningGateway, running_gateway, write_tokens
 from tests.support.models import metadata, tone
 from tests.support.station import PATIENCE_S, Station, station
-from tests.support.waiting import until, wait_until
+from tests.support.waiting import until
 from tests.support.worlds import copied_registry
 from worker.stack import BrokerServer, rabbitmq
 
@@ -292,50 +288,3 @@ async def test_documented_javascript_client_follows_events_with_a_token(
         finally:
             page.kill()
             await page.wait()
-
-
-@contextmanager
-def served(folder: Path) -> Iterator[str]:
-    """Serve a folder over HTTP and yield its origin URL."""
-
-    class Quiet(SimpleHTTPRequestHandler):
-        log_message: Callable[..., None] = lambda *_: None
-
-    server = ThreadingHTTPServer(("127.0.0.1", 0), partial(Quiet, directory=str(folder)))
-    thread = Thread(target=server.serve_forever)
-    thread.start()
-    try:
-        yield f"http://127.0.0.1:{server.server_port}"
-    finally:
-        server.shutdown()
-        server.server_close()
-        thread.join()
-
-
-@pytest.mark.parametrize("host", ["evil.example", "127.0.0.1.evil.example", "127.0.0.1:80@evil.example"])
-def test_example_page_ignores_an_untrusted_gateway_url_in_its_query_string(driver: webdriver.Chrome, host: str) -> None:
-    """A crafted link cannot make the example web page send the user's token to another host."""
-    with served(ROOT / "docs") as origin:
-        driver.get(f"{origin}/locate-page.html?gateway=http://{host}")
-        assert driver.find_element(By.ID, "gateway").get_attribute("value") == "http://127.0.0.1:8090"
-
-
-def test_example_page_submits_a_recording_and_draws_the_fix(shared_station: Station, driver: webdriver.Chrome) -> None:
-    """The example web page submits a recording in a cross-origin request and draws the result."""
-    scene = ROOT / "examples/scene"
-
-    def submit(*files: str) -> None:
-        driver.get(f"{origin}/locate-page.html?gateway={gateway.process.http_url}")
-        driver.find_element(By.ID, "files").send_keys("\n".join(files))
-        driver.find_element(By.CSS_SELECTOR, "button").click()
-
-    def text(name: str) -> str:
-        return driver.find_element(By.ID, name).text
-
-    with served(ROOT / "docs") as origin, running_gateway(shared_station, "--cors-origin", origin) as gateway:
-        submit(f"{scene}.sigmf-meta", f"{scene}.sigmf-data")
-        wait_until(lambda: text("position") or text("problem"))
-        assert text("position").startswith("44.9")
-        assert len(driver.find_elements(By.CSS_SELECTOR, "#drawing path")) == 2
-        submit(f"{scene}.sigmf-data")
-        wait_until(lambda: "files do not form one recording" in text("problem"))

@@ -19,9 +19,9 @@ from tests.support.gateways import ALICE, RunningGateway, running_gateway, write
 from tests.support.map_page import requested
 from tests.support.nginx import documented_location, running_nginx
 from tests.support.pages import ROOT
-from tests.support.stack import fresh_database, fresh_vhost
-from tests.support.station import PATIENCE_S, Station, station
+from tests.support.station import PATIENCE_S, Station
 from tests.support.waiting import wait_until
+from tests.support.worlds import serving_station
 from worker.stack import BrokerServer, RedisServer
 from worker.stack.ports import PortLease
 
@@ -38,12 +38,7 @@ def builtin(
     """Start a worker with the model that `heimdall up` serves by default."""
     uri = f"sqlite:///{tmp_path_factory.mktemp('registry')}/mlflow.db"
     register_demo_model(uri, "heimdall", kind="builtin")
-    with (
-        fresh_vhost(broker) as amqp_url,
-        fresh_database(redis_server) as redis_url,
-        station(amqp_url, redis_url, uri) as deployment,
-    ):
-        deployment.worker()
+    with serving_station(broker, redis_server, uri) as deployment:
         yield deployment
 
 

@@ -4,6 +4,7 @@ import fcntl
 import shutil
 import tempfile
 from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -45,6 +46,13 @@ def shared_station(
 ) -> Iterator[Station]:
     """Yield a test environment with one ready worker, shared by the tests of a module."""
     uri = copied_registry(registry_file, tmp_path_factory.mktemp("station"))
+    with serving_station(broker, redis_server, uri) as environment:
+        yield environment
+
+
+@contextmanager
+def serving_station(broker: BrokerServer, redis_server: RedisServer, uri: str) -> Iterator[Station]:
+    """Yield a test environment on a new virtual host and database, with a worker for the registry at `uri`."""
     with (
         fresh_vhost(broker) as amqp_url,
         fresh_database(redis_server) as redis_url,

@@ -28,8 +28,8 @@ from tests.support.children import children_in_process  # noqa: F401
 from tests.support.graphs import Shape, contract, metadata, tone, write
 from tests.support.models import write_model
 from tests.unit.commands.models import proven
-from worker.commands.model.onnx_file import read_onnx
 from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.onnx_file import read_onnx
 from worker.rollout.registry.client import Registry
 
 DEMO = Path(__file__).parents[2] / "examples/models/torino.onnx"

@@ -117,7 +117,7 @@ def _checked(model: str | None) -> Path | None:
         Locator(model)
     except HeimdallError as error:
         raise error_exit("up", f"--model {model}: {error}", ExitCode.USAGE) from None
-    from worker.commands.model.onnx_file import read_onnx  # noqa: PLC0415 - imports onnx
+    from worker.rollout.onnx_file import read_onnx  # noqa: PLC0415 - imports onnx
 
     if read_onnx(Path(model)).external:
         remedy = "start without --model, and use `heimdall model register`"

@@ -11,7 +11,7 @@ from heimdall.errors import ModelRejected
 from heimdall.locating.loading import contract_from
 from heimdall.model.contract.document import METADATA_KEY
 from heimdall.output.wording import doubts
-from worker.commands.model.onnx_file import read_onnx
+from worker.rollout.onnx_file import read_onnx
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 MODEL = EXAMPLES / "models/torino.onnx"

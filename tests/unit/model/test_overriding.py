@@ -11,7 +11,7 @@ from heimdall.model.contract.document import METADATA_KEY
 from heimdall.model.session import SessionOptions
 from heimdall.solver import BUILTIN
 from worker.commands.model.inputs import candidate
-from worker.commands.model.onnx_file import read_onnx
+from worker.rollout.onnx_file import read_onnx
 
 
 @pytest.fixture

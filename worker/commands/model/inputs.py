@@ -23,7 +23,7 @@ from heimdall.model.files import MODEL_NAME, contract_beside, is_json_file
 from heimdall.solver import BUILTIN
 from heimdall.support.job_errors import JobError
 from heimdall.wire.validation import explain
-from worker.commands.model.onnx_file import OnnxFile, embed_weights, read_onnx
+from worker.rollout.onnx_file import OnnxFile, embed_weights, read_onnx
 from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.registry.client import Registry
 

@@ -12,7 +12,7 @@ from heimdall.solver import BUILTIN
 from heimdall.support.job_errors import NoCommonSignal
 from tests.support.graphs import record
 from worker.commands.dead.rerun import work
-from worker.commands.model.onnx_file import read_onnx
+from worker.rollout.onnx_file import read_onnx
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from tests.unit.commands.models import examined
 from worker.commands.model.init.draft import draft
 from worker.commands.model.init.known_values import is_draft
 from worker.commands.model.inputs import Candidate
-from worker.commands.model.onnx_file import OnnxFile, read_onnx
+from worker.rollout.onnx_file import OnnxFile, read_onnx
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
 DEMO = EXAMPLES / "models/torino.onnx"

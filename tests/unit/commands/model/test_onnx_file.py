@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from onnx import TensorProto, helper, numpy_helper
 
 from tests.support.families import FAMILIES, family
-from worker.commands.model.onnx_file import read_onnx
+from worker.rollout.onnx_file import read_onnx
 
 DEMO = Path(__file__).parents[4] / "examples/models/torino.onnx"
 

@@ -14,7 +14,7 @@ from heimdall.model.graph import Tensor
 from worker.commands.model.init.draft import draft
 from worker.commands.model.init.stated import Preset, Stated, parse_value
 from worker.commands.model.inputs import NoSuchModel, read_recording
-from worker.commands.model.onnx_file import OnnxFile
+from worker.rollout.onnx_file import OnnxFile
 
 SCENE = Path(__file__).parents[4] / "examples/scene.sigmf-meta"
 RECORDING = read_recording(SCENE)[2]

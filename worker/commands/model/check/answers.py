@@ -16,8 +16,8 @@ from heimdall.support.job_errors import NoCommonSignal
 from worker.commands.model.check.golden import golden_answers
 from worker.commands.model.check.report import Report
 from worker.commands.model.check.synthetic import Batch, batch_of, metres, run_batch, synthetic_recordings
-from worker.commands.model.onnx_file import OnnxFile
 from worker.rollout.mixing import rounding_tolerance
+from worker.rollout.onnx_file import OnnxFile
 
 ANSWERS: Final = "answers"
 BATCH: Final = "batch"

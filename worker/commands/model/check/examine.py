@@ -30,8 +30,8 @@ from worker.commands.model.check.interior import check_interior
 from worker.commands.model.check.report import INTERIOR, Report
 from worker.commands.model.check.synthetic import Batch, batch_of, run_batch, synthetic_recordings
 from worker.commands.model.inputs import Candidate
-from worker.commands.model.onnx_file import OnnxFile, external_data, read_onnx
 from worker.rollout.loading import LoadOptions, batch_buckets, load_version
+from worker.rollout.onnx_file import OnnxFile, external_data, read_onnx
 from worker.rollout.plan import VersionRecord
 
 _REPEATS: Final = 3

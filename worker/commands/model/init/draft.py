@@ -32,7 +32,7 @@ from worker.commands.model.init.guesses import (
 from worker.commands.model.init.known_values import apply_known_values, is_draft, value_at
 from worker.commands.model.init.stated import Stated, apply_stated
 from worker.commands.model.inputs import Candidate, NoSuchModel, check_readable, structure, validated
-from worker.commands.model.onnx_file import OnnxFile
+from worker.rollout.onnx_file import OnnxFile
 
 
 @dataclass(frozen=True, slots=True)

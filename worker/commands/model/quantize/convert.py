@@ -19,7 +19,7 @@ from onnxruntime.quantization import CalibrationDataReader, QuantType, quantize_
 
 from heimdall.model.features import Tensors
 from heimdall.model.session import CPU
-from worker.commands.model.onnx_file import node_domains
+from worker.rollout.onnx_file import node_domains
 
 _PER_CHANNEL_OPSET: Final = 13
 """The first opset whose QuantizeLinear takes a scale per channel."""

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated, NoReturn
@@ -10,17 +11,28 @@ from typing import Annotated, NoReturn
 import typer
 
 from heimdall.commands.common.exits import ExitCode, command_app
-from heimdall.commands.common.messages import stderr, stdout
+from heimdall.commands.common.file_options import FileOptions
+from heimdall.commands.common.messages import showing_log, stderr, stdout
 from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.parameters import DEFAULT_URL, Url, option
+from heimdall.commands.common.stamp_options import StampOptions
 from heimdall.errors import HeimdallError
+from heimdall.files.reading import ReadOptions, Window
 from heimdall.support.message import for_command
-from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, AsJson, Name, TrackingUri, Version
+from worker.commands.ctl.options import (
+    DEFAULT_NAME,
+    DEFAULT_TRACKING_URI,
+    AsJson,
+    Name,
+    TrackingUri,
+    Version,
+    check_version,
+)
 from worker.commands.model import options as o
 from worker.commands.model.check.command import check_model
 from worker.commands.model.init.draft import draft_contract, show_questions
 from worker.commands.model.init.stated import Preset, Stated, parse_value
-from worker.commands.model.inputs import NoSuchModel, candidate, contract_at, read_recording, recording_files
+from worker.commands.model.inputs import NoSuchModel, candidate, contract_at
 from worker.commands.model.solver import SolverOptions
 from worker.rollout.registry import Registry
 
@@ -64,7 +76,7 @@ def register(  # noqa: PLR0913 - a command's options
         o.Alias,
         option(
             "--alias production|canary|shadow|none",
-            "Role of the new version. With `production`, workers validate it before it replaces the current one.",
+            "Role of the version. With `production`, workers validate it before it replaces the current one.",
         ),
     ] = o.Alias.NONE,
     metric: o.Metrics = None,
@@ -150,14 +162,16 @@ def init(  # noqa: PLR0913 - a command's options
     preset: Annotated[
         Preset | None,
         option(
-            "--preset librosa|torchaudio", "The library whose default mel spectrogram, in dB, was used in training."
+            "--preset NAME",
+            "The library whose default mel spectrogram, in dB, was used in training: librosa or torchaudio. Or the "
+            "network of github.com/fulgidus/heimdall: localization_net, heimdall_net or triangulation_model.",
         ),
     ] = None,
     recording: Annotated[
         Path | None,
         option(
             "--recording FILE",
-            "A SigMF recording like those in training, from which the sample rate and the receivers are taken.",
+            "A recording like those in training, from which the sample rate and the receivers are taken.",
         ),
     ] = None,
     values: Annotated[
@@ -166,15 +180,20 @@ def init(  # noqa: PLR0913 - a command's options
     ] = None,
     like: Annotated[
         Path | None,
-        option("--like DRAFT", "Start from the values of an existing contract, such as one in examples/contracts/."),
+        option("--like DRAFT", "Start from the values of an existing contract."),
     ] = None,
+    described: FileOptions,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
 ) -> None:
     """Draft a contract from the ONNX graph, and list the values that you must still fill in."""
-    with _errors():
+    from worker.commands.model.recordings import iq_jobs  # noqa: PLC0415 - the file readers import slowly
+
+    with _errors(), showing_log(stderr()) as report:
         target.check()
-        recorded = read_recording(next(recording_files([recording])))[2] if recording else None
+        if recording is None and described != FileOptions():
+            raise NoSuchModel("the options that describe a recording, such as --receivers, need --recording")
+        recorded = iq_jobs([recording], described.reading(), report)[0].dataset if recording else None
         stated = Stated(preset, recorded, dict(map(parse_value, values or [])))
         with candidate(model, None, tracking_uri, weights=False) as found:
             file, drafted = draft_contract(found, like, stated)
@@ -218,9 +237,12 @@ def familiar(  # noqa: PLR0913 - a command's options
 def golden(  # noqa: PLR0913 - a command's options
     model: o.ModelArgument,
     recordings: Annotated[
-        list[Path],
-        typer.Argument(metavar="RECORDING", help="SigMF recordings like those in jobs, or their folders."),
-    ],
+        list[Path] | None,
+        typer.Argument(
+            metavar="RECORDING",
+            help="Recordings like those in jobs, in any format that `heimdall locate` reads, or folders of SigMF.",
+        ),
+    ] = None,
     *,
     contract: o.Contract = None,
     expected: Annotated[
@@ -229,6 +251,10 @@ def golden(  # noqa: PLR0913 - a command's options
             "--expected FILE", "JSON file with the outputs of your training code: a list with one entry per recording."
         ),
     ] = None,
+    capture: Annotated[
+        int | None, option("--capture N", "Which capture to use, by its index, if a recording has several.", min=0)
+    ] = None,
+    start: Annotated[float, option("--start SECONDS", "Skip this many seconds of each recording.", min=0)] = 0.0,
     samples: Annotated[
         int | None, option("--samples N", "Number of samples to use per receiver; default: all.", min=1)
     ] = None,
@@ -245,6 +271,8 @@ def golden(  # noqa: PLR0913 - a command's options
         option("--atol NUMBER", "Absolute tolerance of that comparison, in the outputs' own units.", min=0),
     ] = None,
     add: Annotated[bool, option("--add", "Keep the contract's existing vectors.")] = False,
+    described: FileOptions,
+    stamps: StampOptions,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
     run: o.RunOptions,
@@ -252,11 +280,18 @@ def golden(  # noqa: PLR0913 - a command's options
     """Make golden vectors from recordings, and compare the model with the expected outputs."""
     from worker.commands.model.make_golden import Wanted, golden_contract  # noqa: PLC0415 - its imports take a second
 
-    with _errors():
+    with _errors(), showing_log(stderr()) as report:
         target.check()
+        if bool(recordings) == (stamps.arrivals is not None):
+            raise NoSuchModel("give recordings, or a table of times of arrival (--arrivals), but not both")
+        if stamps.arrivals is not None and (start or samples or capture is not None):
+            raise NoSuchModel("--start, --samples and --capture choose a part of a recording, not of --arrivals")
+        table = (stamps.arrivals, replace(stamps.given(described), report=report)) if stamps.arrivals else None
+        reading = ReadOptions() if table else replace(described.reading(), capture=capture, window=Window(start))
         with candidate(model, contract, tracking_uri) as found:
-            wanted = Wanted(found, tuple(recordings), expected, samples, rtol, atol, add, run.limits)
-            document, met = golden_contract(wanted, stderr())
+            files = tuple(recordings or ())
+            wanted = Wanted(found, files, reading, table, expected, samples, rtol, atol, add, run.limits)
+            document, met = golden_contract(wanted, stderr(), report)
         target.write(document)
     if not met:
         raise typer.Exit(ExitCode.FAILED)

@@ -11,11 +11,14 @@ import orjson
 from rich.console import Console
 
 from heimdall.errors import ModelRejected
+from heimdall.files.reading import ReadOptions
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.contract.document import Golden, ModelContract, Tolerance
 from heimdall.model.golden import in_tolerances, with_features_version
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.omissions import InputReport
+from heimdall.stamps.rows import Given
 from heimdall.support.job_errors import JobError
 from worker.child import ChildLimits, Line, Tell, run_child
 from worker.commands.model.check.answers import CLAMP_REMEDY
@@ -24,25 +27,13 @@ from worker.commands.model.inputs import (
     Document,
     NoSuchModel,
     contract_document,
-    read_recording,
-    recording_files,
     validated,
 )
+from worker.commands.model.recordings import MAX_BYTES, IqJob, arrival_jobs, iq_jobs
+from worker.rollout.golden_vectors import outputs_for, tolerances
 
 _WHOLE_FILE_FIELDS: Final = ("core:sha512", "core:dataset", "core:collection", "heimdall:samples")
 """Global SigMF fields that describe the whole original file, and are removed from a golden vector's excerpt."""
-_LARGE_BYTES: Final = 4 << 20
-_RTOL: Final = 1e-4
-_ATOL: Final = 1e-4
-"""Default absolute tolerance of golden vectors. For outputs in degrees, it corresponds to about 11 m.
-
-Outputs in degrees get no relative tolerance, because it would amount to kilometres.
-"""
-_METRE_TOLERANCES: Final = {"rtol": 1e-3, "atol": 1e-3}
-"""Default tolerances for an uncertainty output in metres.
-
-The default absolute tolerance of 0.0001 is too tight here: for a value of 200 m, it is only a few float32 ULPs.
-"""
 _SHOWN: Final = 4
 
 
@@ -52,7 +43,9 @@ class Wanted:
 
     Attributes:
         found: the model and its contract.
-        recordings: SigMF files or folders. From each recording, the first sample to locate is used.
+        recordings: files or folders. From each recording, the first sample to locate is used.
+        reading: what the recordings' files do not say.
+        arrivals: a table of times of arrival with what it does not say, in place of recordings.
         expected: JSON file listing the training code's outputs per recording. If None, the model's outputs are used.
         samples: number of IQ samples to use per receiver, or None for all.
         rtol, atol: tolerances, or None for defaults that suit the contract.
@@ -61,6 +54,8 @@ class Wanted:
 
     found: Candidate
     recordings: tuple[Path, ...]
+    reading: ReadOptions
+    arrivals: tuple[Path, Given] | None
     expected: Path | None
     samples: int | None
     rtol: float | None
@@ -69,23 +64,26 @@ class Wanted:
     limits: ChildLimits
 
 
-def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
+def golden_contract(wanted: Wanted, messages: Console, report: InputReport) -> tuple[Document, bool]:
     """Return the contract with golden vectors, and whether the model reproduces all of them.
 
     Raises:
         NoSuchModel: a file cannot be read or is not valid, or the model cannot run on it.
+        CaptureError: a recording or the table cannot be read.
     """
     document = contract_document(wanted.found)
     contract = validated(document)
-    metas = list(recording_files(wanted.recordings))
-    expected = _expected(wanted.expected, len(metas), contract)
-    vectors = [_vector(meta, wanted, contract) for meta in metas]
-    computed = _run(wanted, document, vectors, metas)
+    inputs = _inputs(wanted, contract, report)
+    names = [name for name, _ in inputs]
+    expected = _expected(wanted.expected, len(inputs), contract)
+    limits = {key: value for key, value in (("rtol", wanted.rtol), ("atol", wanted.atol)) if value is not None}
+    vectors: list[Document] = [fields | {"expected": {}} | tolerances(contract, limits) for _, fields in inputs]
+    computed = _run(wanted, document, vectors, names)
     all_reproduced = True
-    for vector, meta, got, stated in zip(vectors, metas, computed, expected, strict=True):
+    for vector, name, got, stated in zip(vectors, names, computed, expected, strict=True):
         vector["expected"] = got if stated is None else stated
         all_reproduced &= _explain(
-            meta, Golden.model_validate(vector), got, given=stated is not None, messages=messages
+            name, Golden.model_validate(vector), got, given=stated is not None, messages=messages
         )
     if not all_reproduced:
         for cause in _likely_causes(wanted, document, computed):
@@ -153,30 +151,28 @@ def _expected(file: Path | None, count: int, contract: ModelContract) -> list[di
     return stated
 
 
-def _vector(meta: Path, wanted: Wanted, contract: ModelContract) -> dict[str, Any]:
-    header, body, recording = read_recording(meta)
-    cut = _cut(body, recording, wanted.samples)
-    if len(cut) > _LARGE_BYTES:
+def _inputs(wanted: Wanted, contract: ModelContract, report: InputReport) -> list[tuple[str, Document]]:
+    """Return each golden vector's name for messages, and the fields that hold its input."""
+    if wanted.arrivals is not None:
+        jobs = arrival_jobs(*wanted.arrivals)
+        return [(name, {"arrivals": job.model_dump(mode="json", exclude_none=True)}) for name, job in jobs.items()]
+    recordings = iq_jobs(wanted.recordings, wanted.reading, report, contract)
+    return [(job.name, _excerpt(job, wanted.samples)) for job in recordings]
+
+
+def _excerpt(job: IqJob, samples: int | None) -> Document:
+    cut = _cut(job.body, job.dataset, samples)
+    if len(cut) > MAX_BYTES:
         raise NoSuchModel(
-            f"{meta}: the recording is too large to embed in a contract ({len(cut)} bytes): shorten it with --samples"
+            f"{job.name}: the recording is too large to embed in a contract (over {MAX_BYTES:,} bytes): "
+            "shorten it with --samples"
         )
-    metadata = orjson.loads(header)
+    metadata = orjson.loads(job.header)
     for field in _WHOLE_FILE_FIELDS:
         metadata["global"].pop(field, None)
     metadata["captures"] = [{**capture, "core:sample_start": 0} for capture in metadata.get("captures", [])[:1]]
     metadata.pop("annotations", None)
-    absolute = contract.position.frame == "wgs84_deg"
-    stated = {key: value for key, value in (("rtol", wanted.rtol), ("atol", wanted.atol)) if value is not None}
-    vector = {
-        "sigmf": with_features_version(metadata),
-        "body": base64.b64encode(cut).decode(),
-        "expected": {},
-        "rtol": 0.0 if absolute else _RTOL,
-        "atol": _ATOL,
-    }
-    if contract.uncertainty.unit == "m":
-        vector["tolerances"] = {contract.uncertainty.output: _METRE_TOLERANCES | stated}
-    return vector | stated
+    return {"sigmf": with_features_version(metadata), "body": base64.b64encode(cut).decode()}
 
 
 def _cut(body: bytes, recording: JobDataset, samples: int | None) -> bytes:
@@ -188,7 +184,7 @@ def _cut(body: bytes, recording: JobDataset, samples: int | None) -> bytes:
 
 
 def _run(
-    wanted: Wanted, document: Document, vectors: list[dict[str, Any]], metas: list[Path]
+    wanted: Wanted, document: Document, vectors: list[dict[str, Any]], names: list[str]
 ) -> list[dict[str, list[Any]]]:
     """Compute the model's outputs for each vector, in a child process."""
     order = {"model": str(wanted.found.model), "contract": document, "vectors": vectors}
@@ -198,16 +194,16 @@ def _run(
     for line in ended.lines:
         if "refused" in line:
             at = line.get("vector")
-            raise NoSuchModel(f"{wanted.found.name if at is None else metas[at]}: {line['refused']}")
+            raise NoSuchModel(f"{wanted.found.name if at is None else names[at]}: {line['refused']}")
     return [line["outputs"] for line in ended.lines if "outputs" in line]
 
 
-def _explain(meta: Path, golden: Golden, got: Mapping[str, Any], *, given: bool, messages: Console) -> bool:
+def _explain(recording: str, golden: Golden, got: Mapping[str, Any], *, given: bool, messages: Console) -> bool:
     """Print a golden vector's expected outputs, and return whether the model reproduces them."""
     shown = ", ".join(f"{name} {_brief(values)}" for name, values in golden.expected.items())
     worst = max(_deviation(got[name], values, golden.tolerance(name)) for name, values in golden.expected.items())
     note = f"; the model's deviation is {worst:.2g} times the tolerance" if given else ""
-    messages.print(f"{meta.name}: {shown}{note}", style="red" if worst > 1 else None, soft_wrap=True)
+    messages.print(f"{Path(recording).name}: {shown}{note}", style="red" if worst > 1 else None, soft_wrap=True)
     return worst <= 1
 
 
@@ -236,11 +232,10 @@ def work(order: Line, tell: Tell) -> None:
     except ModelRejected as error:
         tell({"refused": str(error)})
         return
-    every: dict[str, Any] = {"expected": {name: [] for name in contract.outputs}}
     for index, vector in enumerate(order["vectors"]):
         try:
-            outputs, _, _ = model.reproduce(Golden.model_validate(vector | every))
+            outputs = outputs_for(model, vector)
         except (JobError, RuntimeError, ValueError) as error:
             tell({"refused": str(error), "vector": index})
             return
-        tell({"outputs": {name: values.tolist() for name, values in outputs.items()}})
+        tell({"outputs": outputs})

@@ -16,6 +16,7 @@ from worker.commands.model.init.stated import Preset, Stated, parse_value
 from worker.commands.model.inputs import NoSuchModel, read_recording
 from worker.rollout.onnx_file import OnnxFile
 
+LIBRARIES = (Preset.LIBROSA, Preset.TORCHAUDIO)
 SCENE = Path(__file__).parents[4] / "examples/scene.sigmf-meta"
 RECORDING = read_recording(SCENE)[2]
 ANSWERS = {
@@ -41,7 +42,7 @@ def contract_of(file, preset=Preset.LIBROSA, **values):
     return ModelContract.model_validate(draft(file, None, Stated(preset, RECORDING, ANSWERS | values)).document)
 
 
-@pytest.mark.parametrize("preset", Preset)
+@pytest.mark.parametrize("preset", LIBRARIES)
 def test_contract_drafted_from_a_preset_has_at_most_ten_open_questions(preset):
     """A contract drafted from a preset has at most ten open questions.
 
@@ -72,7 +73,7 @@ def test_each_preset_reproduces_the_spectrogram_of_its_library(preset, values, o
     np.testing.assert_allclose(LogMel(contract.inputs["mel"].spec)(iq), expected, atol=0.01)
 
 
-@pytest.mark.parametrize(("earlier", "preset"), list(permutations(Preset)))
+@pytest.mark.parametrize(("earlier", "preset"), list(permutations(LIBRARIES)))
 def test_preset_replaces_all_spectrogram_settings_of_a_template(earlier, preset):
     """A preset replaces all spectrogram settings of the template contract given with `--like`.
 

@@ -6,7 +6,7 @@ stored in the draft's model card, keyed by JSON path. `heimdall model check` rep
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -160,6 +160,10 @@ def draft_contract(found: Candidate, like: Path | None, stated: Stated) -> tuple
     Raises:
         NoSuchModel: the model or the draft cannot be read, or stated values make a contract that is not valid.
     """
+    if stated.preset is not None and stated.preset.template is not None:
+        if like is not None:
+            raise NoSuchModel(f"--preset {stated.preset} and --like each give a whole draft: choose one")
+        like, stated = stated.preset.template, replace(stated, preset=None)
     file = structure(found)
     drafted = draft(file, None if like is None else _known(like), stated)
     if stated.values and not drafted.missing:

@@ -5,6 +5,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 import orjson
@@ -19,13 +20,22 @@ from worker.commands.model.inputs import NoSuchModel
 
 
 class Preset(StrEnum):
-    """Values of `--preset`: the library whose default mel spectrogram settings the model was trained with.
+    """Values of `--preset`: how the model was trained.
 
-    The spectrogram is computed separately for each receiver.
+    That is a library whose default mel spectrogram was computed for each receiver, or one of the networks of
+    github.com/fulgidus/heimdall.
     """
 
     LIBROSA = "librosa"
     TORCHAUDIO = "torchaudio"
+    LOCALIZATION_NET = "localization_net"
+    HEIMDALL_NET = "heimdall_net"
+    TRIANGULATION_MODEL = "triangulation_model"
+
+    @property
+    def template(self) -> Path | None:
+        """The draft of a network's contract, which acts as `--like` does. None for a library."""
+        return None if self in _PRESETS else Path(__file__).with_name("presets") / f"{self}.json"
 
 
 _COMMON_DEFAULTS: Final = {

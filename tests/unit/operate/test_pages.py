@@ -41,6 +41,12 @@ def test_model_endpoints_are_empty_before_a_model_is_loaded(pages):
     assert pages.performance() == []
 
 
+def test_min_samples_includes_the_chunk_that_measurements_need(pages, models, tmp_path):
+    """A job of the stated length must not be refused as too short."""
+    models.replace(Rollout(load(tmp_path, measurement={"chunk_s": 0.2})))
+    assert pages.info()["min_samples"] == 9600
+
+
 def test_model_endpoints_describe_the_served_versions(pages, models, performance, tmp_path):
     """The endpoints show the production version's contract and model card, and statistics for every version."""
     first, second = tmp_path / "1", tmp_path / "2"

@@ -27,6 +27,7 @@ from worker.feedback.receivers import ReceiverHealth
 from worker.feedback.trials import Trials
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import Claims
+from worker.rollout.completion import Completer
 from worker.rollout.loading import LoadOptions
 from worker.rollout.model_cache import ModelCache, kept_view
 from worker.rollout.proof import load_proven
@@ -121,7 +122,9 @@ def build_swapper(
         on_registry: called after each registry poll with who paused the fleet, or None if it is not paused.
     """
     cache = ModelCache(registry, settings.state_dir, settings.model_name)
-    source = VersionSource(registry, cache, partial(load_proven, options=load_options(settings)))
+    options = load_options(settings)
+    completer = Completer(registry, cache.files, options.proof, options.require_golden)
+    source = VersionSource(registry, cache, partial(load_proven, options=options), completer.complete)
     return Swapper(source, models, metrics, on_registry)
 
 

@@ -167,7 +167,7 @@ def test_register_command_stores_the_given_contract_file(
 def test_register_command_reports_the_alias_that_it_set(run: Run, model: Path, name: str, alias: str) -> None:
     """The output names the alias, and the version can then be checked through that alias."""
     ran = run("register", model, "--alias", alias, "--no-check")
-    assert f"The alias {alias} points to this version" in ran.stdout
+    assert f"This version has the role {alias}" in ran.stdout
     assert run("check", f"models:/{name}@{alias}").exit_code == 0
 
 
@@ -240,7 +240,7 @@ def test_check_detects_a_modified_model_file(run: Run, model: Path, tracking_uri
     onnx.save(damaged, source / "model.onnx")
     ran = run("check", f"models:/{name}@production")
     assert ran.exit_code == 1
-    assert re.search(r"fail +digest +the file's digest is sha256:", ran.stdout)
+    assert re.search(r"fail +digest +the digest of model.onnx is sha256:", ran.stdout)
 
 
 def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_path: Path, monkeypatch) -> None:
@@ -394,7 +394,7 @@ def test_register_embeds_external_weights(run, model, tmp_path, tracking_uri, na
 def test_version_registered_directly_in_mlflow_can_be_imported(
     run: Run, model: Path, tmp_path: Path, tracking_uri: str, name: str
 ) -> None:
-    """`register` imports a version from `mlflow.onnx.log_model`, which has external weights and no digest."""
+    """`register` copies another model's version, which has external weights and no digest."""
     outside = with_weights_beside(model, tmp_path / "outside")
     (outside.parent / "MLmodel").write_text("flavors: {}\n")
     registry = Registry(tracking_uri, name)
@@ -404,23 +404,21 @@ def test_version_registered_directly_in_mlflow_can_be_imported(
     client.log_artifacts(logged.info.run_id, str(outside.parent), "model")
     client.log_metric(logged.info.run_id, "accuracy_m", 12.5)
     client.create_model_version(name, f"{logged.info.artifact_uri}/model", logged.info.run_id)
-    assert f"heimdall model register models:/{name}/1" in run("check", f"models:/{name}/1").stdout
+    assert run("check", f"models:/{name}/1", "--max-batch", 2).exit_code == 0
     client.set_model_version_tag(name, "1", "heimdall.digest", file_digest(outside))
     ran = run("check", f"models:/{name}/1", "--max-batch", 2)
-    assert (ran.exit_code, "has its weights in other files, so workers reject it" in ran.stdout) == (1, True)
+    assert (ran.exit_code, "but the registry records" in ran.stdout) == (1, True)  # It omits the weights.
     client.delete_model_version_tag(name, "1", "heimdall.digest")
-    for source in (
-        f"models:/{name}/1",
-        f"models:/{name}/2",
-    ):  # The link to the training run survives a second registration.
-        ran = run("register", source, "--no-check")
+    copies = Registry(tracking_uri, f"{name}-b"), Registry(tracking_uri, f"{name}-c")
+    for source, target in ((name, f"{name}-b"), (f"{name}-b", f"{name}-c")):  # The link to the run survives both.
+        ran = run("register", f"models:/{source}/1", "--no-check", "--name", target)
         assert ran.exit_code == 0, ran.output
-    record = registry.find(version="2")
+    record = copies[0].find(version="1")
     assert record.metrics == {"accuracy_m": 12.5}
-    again = registry.find(version="3").tags
-    assert (again["heimdall.training_run"], again["heimdall.source"]) == (logged.info.run_id, f"models:/{name}/2")
+    again = copies[1].find(version="1").tags
+    assert (again["heimdall.training_run"], again["heimdall.source"]) == (logged.info.run_id, f"models:/{name}-b/1")
     with registry.download(record) as directory:
-        assert load_version(directory, record, LoadOptions(2)).label == "2"
+        assert load_version(directory, record, LoadOptions(2)).label == "1"
 
 
 def test_missing_or_out_of_folder_weights_are_not_embedded(run: Run, model: Path, tmp_path: Path) -> None:
@@ -618,9 +616,9 @@ def test_model_registered_from_a_file_has_no_training_run_tag(
     run: Run, model: Path, tracking_uri: str, name: str
 ) -> None:
     """Neither a version registered from a file nor a copy of that version has a training-run tag."""
-    for source in (model, f"models:/{name}/1"):
-        run("register", source, "--no-check")
-    first, second = (Registry(tracking_uri, name).find(version=version).tags for version in "12")
+    run("register", model, "--no-check")
+    run("register", f"models:/{name}/1", "--no-check", "--name", f"{name}-b")
+    first, second = (Registry(tracking_uri, each).find(version="1").tags for each in (name, f"{name}-b"))
     assert (set(first), set(second)) == ({"heimdall.digest"}, {"heimdall.digest", "heimdall.source"})
 
 
@@ -646,7 +644,7 @@ def test_register_command_warns_if_the_new_version_has_stricter_input_requiremen
     run("register", write_model(tmp_path / "first.onnx"), "--no-check", "--alias", "production")
     ran = run("register", write_model(tmp_path / "strict.onnx", min_samples=1024), "--no-check", "--alias", alias)
     assert ran.exit_code == 0, ran.output
-    assert ran.stdout.index("version 2 rejects jobs with a length below 1024") < ran.stdout.index(f"The alias {alias}")
+    assert ran.stdout.index("version 2 rejects jobs with a length below 1024") < ran.stdout.index(f"the role {alias}")
     assert Registry(tracking_uri, name).view().aliases[alias] == "2"
 
 

@@ -103,7 +103,7 @@ def admit(delivery: Delivery, rollout: Rollout[ModelVersion], rules: AdmissionRu
             error = _with_further_faults(job_error(failure, delivery), rollout.primary, delivery)
         else:
             spec = JobSpec.of(delivery.job_id or "", recording, delivery.headers, digest, delivery.message.user_id)
-            version = rollout.choose(spec.session_id or spec.job_id)
+            version = rollout.choose(spec.job_id, spec.session_id)
             return _admit_to(version, rules, delivery, spec, body_digest, StepTimes())
     return RefusedJob(delivery, _identity(delivery, digest), None, error)
 

@@ -263,6 +263,7 @@ class Control:
             state=self._operations.state(),
             named=self._operations.named(),
             rollbacks=self._operations.rollbacks(),
+            refusals=self._operations.refusals(),
             overload=self._metrics.lately_given_up.overload(),
             slow=self._slowness(),
             serving=[ServedVersion(**version.reference()) for version in (rollout.versions if rollout else ())],

@@ -102,6 +102,10 @@ class Operations:
         """Return the rollback records of failed model versions that still have an alias in the registry."""
         return self._swapper.rollbacks
 
+    def refusals(self) -> dict[str, str]:
+        """Return why the worker has not loaded a version that has a role in the registry, keyed by version."""
+        return self._swapper.refusals
+
     async def pause(self, *, fleet: bool) -> str:
         """Stop consuming jobs. A fleet-wide pause lasts as long as the registry's pause tag is set."""
         if fleet:

@@ -45,8 +45,9 @@ def advice(points: Sequence[Point], trial: TrialFigures, traffic: Traffic) -> st
     if "samples" in unknown and traffic.roles == {"canary"} and traffic.canary_jobs < PROVING_JOBS:
         return (
             f"A worker compares production's jobs only after the canary has answered {PROVING_JOBS} there, and it has "
-            f"answered at most {traffic.canary_jobs}. Jobs go to it by session, so with few sessions, it may never get "
-            f"one. If jobs are arriving, raise its --weight, or run `heimdall ctl shadow {version}`."
+            f"answered at most {traffic.canary_jobs}. By default, jobs go to it by session, so with few sessions, it "
+            "may never get one. If jobs are arriving, give it --split job, raise its --weight, or run "
+            f"`heimdall ctl shadow {version}`."
         )
     send = _send_beacons(trial)
     if "samples" in unknown or unknown == {"latency"}:

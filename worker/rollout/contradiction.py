@@ -111,8 +111,15 @@ def contradict_together(sigmas: Sequence[float]) -> bool:
     """Return whether a few pairs of fixes, at these distances in combined sigmas, are too far apart on the whole."""
     if not sigmas:
         return False
-    chance = chdtrc(2 * len(sigmas), sum(distance**2 for distance in sigmas))
-    return bool(chance < _WARNING_LEVEL or max(sigmas) > CONTRADICTION_SIGMAS)
+    return chance_of_offsets(sigmas) < _WARNING_LEVEL or max(sigmas) > CONTRADICTION_SIGMAS
+
+
+def chance_of_offsets(sigmas: Sequence[float]) -> float:
+    """Return the p-value of these distances in combined sigmas, if both versions are calibrated and independent.
+
+    Each squared distance is then chi-squared with two degrees of freedom, and their sum with twice their number.
+    """
+    return float(chdtrc(2 * len(sigmas), sum(distance**2 for distance in sigmas)))
 
 
 def count_places(positions_m: Iterable[Sequence[float]], sigma_m: float) -> int:

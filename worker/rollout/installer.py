@@ -48,7 +48,7 @@ class Installer:
         """
         failed: Refused = []
         primary = await self._source.version(plan.primary, self._models.current)
-        optional = [await self._load_optional(plan.canary, failed), await self._load_optional(plan.shadow, failed)]
+        optional = [await self._load_optional(record, primary, failed) for record in (plan.canary, plan.shadow)]
         # Loading can take minutes. The plan must not reinstate a version that has failed in the meantime.
         if (reason := self._failures.reason(primary.label)) is not None:
             raise ModelRejected(f"the production version {primary.label} failed during the change: {reason}")
@@ -57,10 +57,11 @@ class Installer:
         canary, shadow = (
             version if version and self._failures.reason(version.label) is None else None for version in optional
         )
-        weight, expects_change = (plan.canary_weight, plan.expects_change) if canary else (0.0, False)
-        rollout = Rollout(primary, canary, weight, shadow, expects_change)
-        served = Rollout(
-            plan.primary, plan.canary if canary else None, weight, plan.shadow if shadow else None, expects_change
+        rollout = plan.with_versions(primary, canary, shadow)
+        served = plan.with_versions(
+            _saved(plan.primary, primary),
+            _saved(plan.canary, canary) if plan.canary and canary else None,
+            _saved(plan.shadow, shadow) if plan.shadow and shadow else None,
         )
         if self.at_fault or self._models.current != rollout:
             self.at_fault = False
@@ -79,12 +80,14 @@ class Installer:
         if current is not None and current.primary is version:
             self.at_fault = True
 
-    async def _load_optional(self, record: VersionRecord | None, failed: Refused) -> ModelVersion | None:
+    async def _load_optional(
+        self, record: VersionRecord | None, primary: ModelVersion, failed: Refused
+    ) -> ModelVersion | None:
         """Load a canary or shadow version. On failure, append the error to `failed` and return None."""
         if record is None:
             return None
         try:
-            return await self._source.version(record, self._models.current)
+            return await self._source.version(record, self._models.current, primary)
         except HeimdallError as error:
             failed.append((record, error))
             return None
@@ -98,3 +101,8 @@ class Installer:
         if self._remembered != served:
             await asyncio.to_thread(self._source.cache.remember, served)
             self._remembered = served
+
+
+def _saved(planned: VersionRecord, loaded: ModelVersion) -> VersionRecord:
+    """Return the record to save: the planned one, whose tags are current, unless loading has only now completed it."""
+    return loaded.record if planned.digest is None else planned

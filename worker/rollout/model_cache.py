@@ -2,7 +2,7 @@
 
 {directory}/{model name}/rollout.json
 {directory}/{model name}/registry.json, see `worker.rollout.registry.fingerprint`
-{directory}/{model name}/sha256-…/model.onnx, contract.json, contract.sha256
+{directory}/{model name}/sha256-…/model.onnx, contract.json, contract.sha256, embedded.v1
 """
 
 import hashlib
@@ -19,11 +19,12 @@ from typing import Final
 import orjson
 import structlog
 
-from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
+from heimdall.model.files import CONTRACT_NAME, file_digest
 from heimdall.support.whole_files import write_whole
 from worker.errors import Unavailable
-from worker.rollout.plan import Rollout, VersionRecord, is_change_expected
+from worker.rollout.plan import Rollout, VersionRecord, rollout_of
 from worker.rollout.registry.process import RegistryProcess
+from worker.rollout.version_files import find_change
 
 log = structlog.get_logger(__name__)
 
@@ -32,7 +33,7 @@ _FORMAT_VERSION: Final = 1
 """Format version of `rollout.json`. A file without the field `format_version` has version 1."""
 _VIEW: Final = "registry.json"
 _CONTRACT_DIGEST: Final = "contract.sha256"
-"""File that stores the digest of a cached contract, since the registry records only the model's digest."""
+"""File that stores the digest of a cached contract, since the registry may record only the model's."""
 _SHOWN: Final = 300
 _PRIVATE: Final = 0o700
 _KEPT_S: Final = 86_400.0
@@ -75,8 +76,12 @@ class ModelCache:
             shutil.rmtree(cached, ignore_errors=True)  # Damaged on this disk, which is no fault of the version.
         with self._registry.download(record) as directory:
             yield directory
-            if cached is not None:
-                self._keep(directory, cached)
+            self.keep(directory, record)
+
+    def keep(self, directory: Path, record: VersionRecord) -> None:
+        """Cache the validated files of a version, if it has a digest with which they can be verified later."""
+        if (cached := self._cache_path(record)) is not None:
+            self._copy(directory, cached)
 
     def remember(self, rollout: Rollout[VersionRecord]) -> None:
         """Save the current rollout. Cached files of other versions are deleted once they are a day old.
@@ -88,7 +93,7 @@ class ModelCache:
             return
         self._home.mkdir(_PRIVATE, parents=True, exist_ok=True)
         document = asdict(rollout) | {"format_version": _FORMAT_VERSION}
-        del document["expects_change"]  # It is among the canary's tags.
+        del document["expects_change"], document["split"]  # They are among the canary's tags.
         content = orjson.dumps(document)
         write_whole(self._home / _ROLLOUT, content, mode=0o600)
         used = {self._cache_path(record) for record in rollout.versions}
@@ -126,8 +131,7 @@ class ModelCache:
             canary, shadow = (
                 VersionRecord(**part) if part else None for part in (document["canary"], document["shadow"])
             )
-            weight, expects_change = float(document["canary_weight"]), is_change_expected(canary)
-            return Rollout(VersionRecord(**document["primary"]), canary, weight, shadow, expects_change)
+            return rollout_of(VersionRecord(**document["primary"]), canary, shadow, float(document["canary_weight"]))
         except (OSError, ValueError, TypeError, LookupError) as error:
             raise Unavailable(f"no cached model can be used: {type(error).__name__}: {error}") from error
 
@@ -135,11 +139,11 @@ class ModelCache:
         if self._home is None or record.digest is None:
             return None
         # The digest does not cover a contract beside the model, so each version has its own directory.
-        key = hashlib.sha256(f"{record.version} {record.digest}".encode()).hexdigest()
+        key = hashlib.sha256(" ".join(filter(None, record.content)).encode()).hexdigest()
         return self._home / f"sha256-{key}"
 
     @staticmethod
-    def _keep(directory: Path, destination: Path) -> None:
+    def _copy(directory: Path, destination: Path) -> None:
         """Copy downloaded files into the cache. A failure is only logged, because the version can still serve."""
         staging = None
         try:
@@ -163,7 +167,7 @@ def _is_intact(directory: Path, record: VersionRecord) -> bool:
     try:
         if digest_file.exists() and digest_file.read_bytes() != file_digest(directory / CONTRACT_NAME).encode():
             return False
-        return file_digest(directory / MODEL_NAME) == record.digest
+        return find_change(directory, record) is None
     except OSError:
         return False
 

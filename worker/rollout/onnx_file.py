@@ -85,6 +85,8 @@ def embed_weights(model: Path, whole: Path) -> None:
         onnx.save_model(loaded, str(whole), format="protobuf", save_as_external_data=False)
     except (OSError, EncodeError, onnx.checker.ValidationError) as error:
         raise ValueError(str(error)) from error
+    if any(isinstance(part, onnx.TensorProto) and _is_external(part) for part in _parts(loaded)):
+        raise ValueError("some tensors, such as sparse ones, remain in other files")
 
 
 def node_domains(model: onnx.ModelProto) -> set[str]:

@@ -5,21 +5,28 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from typing import Final, Generic, TypeVar
 
 from heimdall.errors import ModelRejected
 from heimdall.wire.control import Rollback
+from worker.rollout.manifest import MANIFEST_TAG, Manifest, manifest_in
 
 Version = TypeVar("Version")
+Other = TypeVar("Other")
 
 PRODUCTION: Final = "production"
 CANARY: Final = "canary"
 SHADOW: Final = "shadow"
 
 WEIGHT_TAG: Final = "heimdall.canary_weight"
-"""Tag on the canary version that gives the percentage of sessions routed to it."""
+"""Tag on the canary version that gives the percentage of sessions or jobs routed to it."""
+SPLIT_TAG: Final = "heimdall.canary_split.v1"
+"""Tag on the canary version that says what its weight is a share of; see `Split`."""
 EXPECT_CHANGE_TAG: Final = "heimdall.expect_change"
 """Tag on the canary version that says that it is meant to contradict production. Its value does not matter."""
+CANARY_TAGS: Final = (WEIGHT_TAG, SPLIT_TAG, EXPECT_CHANGE_TAG)
+"""The tags that end with a canary's trial."""
 TRIAL_TAG: Final = "heimdall.trial_started.v1"
 """Tag that says when a version's trial was started, in Unix milliseconds. A later start gives it a new record."""
 PREVIOUS_TAG: Final = "heimdall.previous"
@@ -32,7 +39,7 @@ The value is a sequence number. The most recent production version has the highe
 LOADED_TAG: Final = "heimdall.loaded.v1"
 """Like `SERVED_TAG`, but workers write it too, so it also covers versions whose alias was moved in MLflow.
 
-Only starting workers read it. A rollback must not return to a version that was tried in that way and taken back.
+A rollback does not read it, because it must not return to a version that was tried in that way and taken back.
 """
 FAILED_TAG: Final = "heimdall.failed"
 """Tag that marks a version as rolled back. Its value is the reason."""
@@ -48,8 +55,21 @@ The tag is needed because registering a version creates a separate run, which ho
 PAUSED_TAG: Final = "heimdall.paused"
 """Tag on the registered model that pauses all workers. Its value says who paused the fleet and why."""
 
+DEFAULT_NAME: Final = "heimdall"
+"""The registered model that commands address unless they are given another."""
+
 _BUCKETS: Final = 10_000
 _ALL: Final = 100.0
+
+
+class Split(StrEnum):
+    """What is divided between production and a canary.
+
+    A split by session keeps a track on one version. A split by job gives the canary its share even of a single session.
+    """
+
+    SESSION = "session"
+    JOB = "job"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,8 +77,8 @@ class Rollout(Generic[Version]):
     """The versions that serve, and how jobs are divided among them.
 
     Attributes:
-        canary: the version that answers a share of the sessions, or None.
-        canary_weight: share of sessions for the canary, percent.
+        canary: the version that answers a share of the sessions or jobs, or None.
+        canary_weight: that share, percent.
         shadow: a version that runs for comparison and never answers, or None.
         expects_change: whether the canary may contradict production without being withdrawn.
     """
@@ -68,15 +88,23 @@ class Rollout(Generic[Version]):
     canary_weight: float = 0.0
     shadow: Version | None = None
     expects_change: bool = False
+    split: Split = Split.SESSION
 
-    def choose(self, key: str) -> Version:
-        """Choose the canary or the production model for a job, based on its session ID or job ID.
+    def choose(self, job_id: str, session_id: str | None = None) -> Version:
+        """Choose the canary or the production model for a job, by a hash of its session's id or of its own.
 
-        The same ID gets the same model version as long as the rollout is unchanged.
+        The same job gets the same model version as long as the rollout is unchanged.
         """
+        key = session_id if session_id and self.split is Split.SESSION else job_id
         if self.canary is not None and share_of(key) < self.canary_weight:
             return self.canary
         return self.primary
+
+    def with_versions(self, primary: Other, canary: Other | None, shadow: Other | None) -> "Rollout[Other]":
+        """Return a roll-out of other versions. It keeps the canary's settings, unless it has no canary."""
+        if canary is None:
+            return Rollout(primary, shadow=shadow)
+        return Rollout(primary, canary, self.canary_weight, shadow, self.expects_change, self.split)
 
     @property
     def parts(self) -> dict[str, Version]:
@@ -101,7 +129,7 @@ class VersionRecord:
     """A model version's entry in the registry.
 
     Attributes:
-        digest: `sha256:…` digest of `model.onnx`, from the tag `heimdall.digest`.
+        digest: `sha256:…` digest of the model's files. None until a version that MLflow alone has stored is validated.
         alias: the version's role. MLflow's stage Production also counts as `production`.
         created_ms: creation time in Unix milliseconds.
         metrics: metrics of the training run, if they were read. They are only displayed, so they are not compared.
@@ -122,18 +150,33 @@ class VersionRecord:
         """Whether the version was rolled back."""
         return FAILED_TAG in self.tags
 
-    def required_digest(self) -> str:
-        """Return the digest, without which no version serves.
+    @property
+    def manifest(self) -> Manifest | None:
+        """What the first validation has recorded. None before it, and for a version that `register` has stored."""
+        return manifest_in(self.tags)
 
-        Raises:
-            ModelRejected: the version has none, as it was registered with MLflow alone.
+    @property
+    def contract_digest(self) -> str | None:
+        """The digest of the contract, if the registry records one."""
+        return manifest.contract_digest if (manifest := self.manifest) else None
+
+    @property
+    def content(self) -> tuple[str, str | None, str | None]:
+        """The version's number and digests. Records that agree in these describe the same loaded model."""
+        return self.version, self.digest, self.contract_digest
+
+    def with_manifest(self, manifest: Manifest) -> "VersionRecord":
+        """Return the record as it will be once the registry has this manifest."""
+        return replace(self, digest=manifest.digest, tags=self.tags | {MANIFEST_TAG: manifest.model_dump_json()})
+
+    def register_command(self, *options: str) -> str:
+        """Return the command that registers this version with the given options, for messages.
+
+        It keeps the role for which the version was loaded. A canary or shadow has its role already.
         """
-        if self.digest is None:
-            raise ModelRejected(
-                "the version has no tag heimdall.digest, so its files cannot be verified: "
-                f"register it with `heimdall model register models:/{self.name}/{self.version}`"
-            )
-        return self.digest
+        role = ["--alias", PRODUCTION] if self.alias == PRODUCTION else []
+        name = [] if self.name == DEFAULT_NAME else ["--name", self.name]
+        return " ".join([f"heimdall model register models:/{self.name}/{self.version}", *options, *role, *name])
 
     @property
     def training_run(self) -> str | None:
@@ -142,7 +185,7 @@ class VersionRecord:
         Heimdall creates a separate MLflow run to upload a model, and `run_id` then refers to that upload. For such
         versions, the training run's ID is read from a tag.
         """
-        return self.tags.get(TRAINING_RUN_TAG) or (None if self.digest else self.run_id)
+        return self.tags.get(TRAINING_RUN_TAG) or (None if self.digest and not self.manifest else self.run_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,8 +215,21 @@ def plan_rollout(view: RegistryView) -> Rollout[VersionRecord]:
     """
     primary = _primary(view)
     canary, shadow = _version_in_role(view, CANARY, primary), _version_in_role(view, SHADOW, primary)
-    weight = weight_of(canary) if canary else 0.0
-    return Rollout(primary, canary if weight else None, weight, shadow, is_change_expected(canary))
+    return rollout_of(primary, canary, shadow, weight_of(canary) if canary else 0.0)
+
+
+def rollout_of(
+    primary: VersionRecord, canary: VersionRecord | None, shadow: VersionRecord | None, weight: float
+) -> Rollout[VersionRecord]:
+    """Return the roll-out of these versions, with the settings in the canary's tags. No weight means no canary."""
+    if canary is None or not weight:
+        return Rollout(primary, shadow=shadow)
+    return Rollout(primary, canary, weight, shadow, is_change_expected(canary), split_of(canary))
+
+
+def split_of(canary: VersionRecord) -> Split:
+    """Return whether a canary gets a share of the sessions or of the jobs."""
+    return Split.JOB if canary.tags.get(SPLIT_TAG) == Split.JOB else Split.SESSION
 
 
 def is_change_expected(canary: VersionRecord | None) -> bool:
@@ -235,16 +291,24 @@ def describe(rollout: Rollout[VersionRecord]) -> str:
     """Describe a rollout as text, such as `production 3, canary 4 at 10 %`."""
     parts = [f"production {rollout.primary.version}"]
     if rollout.canary is not None:
-        parts.append(f"canary {rollout.canary.version} at {rollout.canary_weight:g} %")
+        parts.append(f"canary {rollout.canary.version} at {share_text(rollout.canary_weight, rollout.split)}")
     if rollout.shadow is not None:
         parts.append(f"shadow {rollout.shadow.version}")
     return ", ".join(parts)
 
 
+def share_text(weight: float, split: Split | None) -> str:
+    """Describe a canary's share, such as `10 %` of the sessions, or `10 % of the jobs`."""
+    return f"{weight:g} % of the jobs" if split is Split.JOB else f"{weight:g} %"
+
+
 def _primary(view: RegistryView) -> VersionRecord:
     record = view.records.get(view.aliases.get(PRODUCTION, ""))
     if record is None:
-        missing = f"no model version has the alias `{PRODUCTION}`: set it with `heimdall ctl promote VERSION`"
+        missing = (
+            f"no model version has the alias `{PRODUCTION}`: set it with `heimdall ctl promote VERSION`, or move a "
+            "version to the stage Production"
+        )
         raise ModelRejected("; ".join([missing, *view.passed_over]))
     if not record.failed:
         return record
@@ -265,9 +329,14 @@ def _version_in_role(view: RegistryView, alias: str, primary: VersionRecord) -> 
 
 
 def weight_of(canary: VersionRecord) -> float:
-    """Return the canary's percentage of sessions, or 0 if its tag is missing or not a number from 0 to 100."""
+    """Return the canary's percentage, or 0 if its tag is missing or not a number from 0 to 100."""
+    return percent_in(canary.tags.get(WEIGHT_TAG, "0")) or 0.0
+
+
+def percent_in(text: str) -> float | None:
+    """Parse a number from 0 to 100. Return None for any other text."""
     try:
-        weight = float(canary.tags.get(WEIGHT_TAG, "0"))
+        percent = float(text)
     except ValueError:
-        return 0.0
-    return weight if 0.0 <= weight <= _ALL else 0.0
+        return None
+    return percent if 0.0 <= percent <= _ALL else None

@@ -90,6 +90,12 @@ class Swapper:
         return list((self.failures.pending | self._rolled_back).values())
 
     @property
+    def refusals(self) -> dict[str, str]:
+        """Why this worker has not loaded a version that the registry names, keyed by version."""
+        named = (self._named or {}).values()
+        return {version: reason for version, reason in self._source.refusals.items() if version in named}
+
+    @property
     def at_fault(self) -> bool:
         """Whether the production version has failed and has not been replaced yet."""
         return self._installer.at_fault
@@ -125,7 +131,8 @@ class Swapper:
         if isinstance(error, Unavailable):
             await self._stay_paused()
             await start_up.serve_saved()
-        elif self._view is not None:
+        # A version that was never validated has never served, whatever keeps this worker from loading it.
+        if self._view is not None and (not isinstance(error, Unavailable) or _is_production_new(self._view)):
             await start_up.serve_earlier(self._view)
 
     async def _stay_paused(self) -> None:
@@ -284,13 +291,19 @@ class Swapper:
     async def _raise_refused(self, failed: Refused) -> NoReturn:
         """Raise an error that lists the canary or shadow versions that could not be loaded.
 
-        Versions that did not pass validation are first tagged as failed in the registry.
+        Versions that did not pass validation are first tagged as failed in the registry. Those without a digest are
+        not, because they may lack only a contract, and the mark would outlast the remedy.
         """
-        refused = {record.version: str(error) for record, error in failed if isinstance(error, ModelRejected)}
-        self.failures.note(refused)
+        refused = [(record, error) for record, error in failed if isinstance(error, ModelRejected)]
+        self.failures.note({record.version: str(error) for record, error in refused if record.digest is not None})
         await self._mark_failures()
         text = "; ".join(f"{record.alias} version {record.version}: {error}" for record, error in failed)
         raise ModelRejected(text) if refused else Unavailable(text)
+
+
+def _is_production_new(view: RegistryView) -> bool:
+    production = view.records.get(view.aliases.get(PRODUCTION, ""))
+    return production is not None and production.digest is None
 
 
 def _check_expectation(plan: Rollout[VersionRecord], expect: str | None) -> None:

@@ -11,8 +11,10 @@ from typing import Final
 import structlog
 
 from heimdall.errors import HeimdallError, ModelRejected
+from heimdall.model.files import CONTRACT_NAME
 from worker.child import end_all
 from worker.errors import Unavailable
+from worker.rollout.manifest import Manifest
 from worker.rollout.model_cache import ModelCache
 from worker.rollout.plan import Rollout, VersionRecord, trial_started_ms
 from worker.rollout.registry.process import RegistryProcess
@@ -33,17 +35,27 @@ class VersionSource:
     Args:
         registry: the model registry.
         load: validates and loads a version from its directory. Runs in a thread.
+        complete: gives a version without a digest its contract; see `Completer.complete`. Runs in the same thread.
+
+    Attributes:
+        refusals: why each version could not be loaded at its last attempt, including faults that may pass.
     """
 
     def __init__(
-        self, registry: RegistryProcess, cache: ModelCache, load: Callable[[Path, VersionRecord], ModelVersion]
+        self,
+        registry: RegistryProcess,
+        cache: ModelCache,
+        load: Callable[[Path, VersionRecord], ModelVersion],
+        complete: Callable[[Path, VersionRecord, VersionRecord | None], Manifest],
     ) -> None:
         self.registry = registry
         self.cache = cache
+        self.refusals: dict[str, str] = {}
         self._load = load
+        self._complete = complete
         # Always the same thread: glibc keeps freed memory for each one, and `malloc_trim` does not return all of it.
         self._loader = ThreadPoolExecutor(1, "loader")
-        self._refused: dict[tuple[str, str | None], str] = {}  # Version → reason; retried only on command.
+        self._refused: dict[tuple[str | None, ...], str] = {}  # Content → reason; retried only on command.
         self._prepared: ModelVersion | None = None
         self._prepared_at = 0.0
         self._closed = False
@@ -72,23 +84,36 @@ class VersionSource:
         if at_once or time.monotonic() - self._prepared_at > READY_S:
             self._prepared = None
 
-    async def version(self, record: VersionRecord, current: Rollout[ModelVersion] | None) -> ModelVersion:
+    async def version(
+        self, record: VersionRecord, current: Rollout[ModelVersion] | None, beside: ModelVersion | None = None
+    ) -> ModelVersion:
         """Return the model version that a registry record describes, loading it if necessary.
+
+        Args:
+            beside: the production version whose contract it may inherit. By default, that is the current one.
 
         Raises:
             ModelRejected: the version fails validation, or has failed it before.
             Unavailable: it cannot be loaded now, and is tried again at the next call.
         """
-        if (loaded := self._find_loaded(record, current)) is not None:
-            return loaded
-        key = (record.version, record.digest)
-        if key in self._refused:
-            raise ModelRejected(self._refused[key])
+        production = beside or (current.primary if current else None)
+        try:
+            version = self._find_loaded(record, current) or await self._load_new(record, production)
+        except HeimdallError as error:
+            self.refusals[record.version] = str(error)
+            raise
+        self.refusals.pop(record.version, None)
+        return version
+
+    async def _load_new(self, record: VersionRecord, production: ModelVersion | None) -> ModelVersion:
+        if record.content in self._refused:
+            raise ModelRejected(self._refused[record.content])
+        serving = production.record if production else None
         started = time.monotonic()
         try:
-            version = await asyncio.get_running_loop().run_in_executor(self._loader, self._fetch_and_load, record)
+            version = await asyncio.get_running_loop().run_in_executor(self._loader, self._fetch, record, serving)
         except ModelRejected as error:
-            self._refused[key] = error.reason
+            self._refused[record.content] = error.reason
             raise
         except OSError as error:  # A full disk, or too many open files: a fault of this machine, not of the version.
             raise Unavailable(f"version {record.version} cannot be loaded now: {error}") from error
@@ -109,7 +134,7 @@ class VersionSource:
         matches = [
             loaded
             for loaded in (*(current.versions if current else ()), self._prepared)
-            if loaded is not None and (loaded.record.version, loaded.digest) == (record.version, record.digest)
+            if loaded is not None and loaded.record.content == record.content
         ]
         for loaded in matches:  # Reuse the object if only tags differ, since a new object would count as a swap.
             is_same_trial = trial_started_ms(loaded.record.tags) == trial_started_ms(record.tags)
@@ -117,18 +142,47 @@ class VersionSource:
                 return loaded
         return replace(matches[0], record=record) if matches else None
 
-    def _fetch_and_load(self, record: VersionRecord) -> ModelVersion:
-        record.required_digest()  # Before the download: files out of reach would pass for an outage of the registry.
+    def _fetch(self, record: VersionRecord, serving: VersionRecord | None) -> ModelVersion:
+        if record.digest is None:
+            return self._validate_first(record, serving)
         with self.cache.files(record) as directory:
-            if self._closed:
-                raise Unavailable("the worker is stopping: no more versions are loaded")
-            try:
-                return self._load(directory, record)
-            except (HeimdallError, OSError):
-                raise
-            except Exception as error:
-                log.exception("model.load_failed", version=record.version)
-                raise ModelRejected(
-                    f"loading failed unexpectedly ({type(error).__name__}: {error}); test the version with `heimdall "
-                    "model check`"
-                ) from error
+            return self._validate(directory, record)
+
+    def _validate_first(self, record: VersionRecord, serving: VersionRecord | None) -> ModelVersion:
+        """Load a version that has no digest yet. It serves only once the registry records what was validated."""
+        with self.cache.files(record) as directory:
+            self._refuse_if_closed()
+            manifest = self._complete(directory, record, serving)
+            version = self._validate(directory, record.with_manifest(manifest))
+            recorded = self._record(record, manifest, directory)
+            if recorded.content == version.record.content:
+                self.cache.keep(directory, recorded)
+                return replace(version, record=recorded)
+        with self.cache.files(recorded) as directory:  # Somebody else was first, and all must serve the same.
+            return self._validate(directory, recorded)
+
+    def _record(self, record: VersionRecord, manifest: Manifest, directory: Path) -> VersionRecord:
+        contract = directory / CONTRACT_NAME if manifest.inherited_from else None
+        try:
+            return replace(self.registry.record_manifest(record.version, manifest, contract), alias=record.alias)
+        except Unavailable as error:
+            raise Unavailable(
+                f"{error}. If workers may not write to MLflow, run `{record.register_command()}` as a user who may"
+            ) from error
+
+    def _validate(self, directory: Path, record: VersionRecord) -> ModelVersion:
+        self._refuse_if_closed()
+        try:
+            return self._load(directory, record)
+        except (HeimdallError, OSError):
+            raise
+        except Exception as error:
+            log.exception("model.load_failed", version=record.version)
+            raise ModelRejected(
+                f"loading failed unexpectedly ({type(error).__name__}: {error}); test the version with `heimdall "
+                "model check`"
+            ) from error
+
+    def _refuse_if_closed(self) -> None:
+        if self._closed:
+            raise Unavailable("the worker is stopping: no more versions are loaded")

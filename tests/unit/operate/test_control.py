@@ -79,6 +79,10 @@ class Desk:
             raise self.error
         return "ready"
 
+    def refusals(self):
+        """Report no refused version."""
+        return {}
+
     def rollbacks(self):
         """Report that no version was rolled back."""
         return []

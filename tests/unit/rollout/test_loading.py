@@ -106,9 +106,9 @@ def test_a_wrong_digest_is_rejected(tmp_path):
 
 
 def test_a_version_without_digest_is_rejected(tmp_path):
-    """A version without a digest tag is rejected, because its file cannot be verified."""
+    """A version is not loaded before it has a digest, because its file cannot be verified."""
     write(tmp_path, beside=proven())
-    with pytest.raises(ModelRejected, match=r"no tag heimdall\.digest"):
+    with pytest.raises(ModelRejected, match=r"has no digest yet"):
         load(tmp_path, record(None))
 
 

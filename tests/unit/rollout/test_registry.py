@@ -84,7 +84,7 @@ def test_production_alias_selects_the_served_version(registry, model):
 def test_registering_promotes_only_on_request(registry, model):
     """A forgotten alias must not put a version into production."""
     with pytest.raises(TypeError, match="alias"):
-        registry.register(model)
+        registry.register(model, alias="production")
     registry.register(model, alias=None)
     assert registry.view().aliases == {}
 
@@ -231,8 +231,17 @@ def test_local_write_error_is_reported_as_such(registry, model):
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
+def test_version_whose_files_are_gone_says_so(registry, model):
+    """That is what `mlflow gc` leaves of a version whose run was deleted."""
+    registry.register(model, alias="production")
+    record = production(registry)
+    shutil.rmtree(record.source.removeprefix("file://"))
+    with pytest.raises(ModelRejected, match=r"has no files.*mlflow gc"), registry.download(record):
+        pass
+
+
 def test_version_registered_directly_with_mlflow_has_no_digest(registry, model):
-    """A version registered with MLflow's own tools has no digest tag, so it is rejected when it is loaded."""
+    """A version registered with MLflow's own tools has no digest tag, until its first validation."""
     version = registry.register(model, alias="production")
     registry._client().delete_model_version_tag(registry._name, version, "heimdall.digest")
     assert production(registry).digest is None

@@ -160,8 +160,12 @@ class World:
         self.reported = []
         self.models = Models(self.retired.append)
         self.metrics = Metrics()
-        source = VersionSource(self.registry, self.cache, lambda *wanted: self.load(*wanted))  # noqa: PLW0108 - tests replace it
+        source = VersionSource(self.registry, self.cache, lambda *wanted: self.load(*wanted), self.complete)  # noqa: PLW0108 - tests replace it
         self.swapper = Swapper(source, self.models, self.metrics, self.reported.append)
+
+    def complete(self, directory, wanted, serving):
+        """Refuse a version without a digest, as if it had no contract."""
+        raise ModelRejected(f"version {wanted.version} has no contract")
 
     def load(self, directory, wanted):
         """Load a version, or fail as configured."""

@@ -24,7 +24,7 @@ from worker.commands.ctl.status import OrderStatus, parts_of
 from worker.commands.ctl.swap_figures import SwapFigures, follow_events
 from worker.commands.ctl.view import live, show
 from worker.errors import Unavailable
-from worker.rollout.plan import CANARY, SHADOW
+from worker.rollout.plan import CANARY, SHADOW, share_text
 
 _ALL_PERCENT = 100.0
 
@@ -71,25 +71,26 @@ def canary(  # noqa: PLR0913 - a command's options
     version: o.OptionalVersion = None,
     *,
     weight: o.Weight = None,
+    split: o.CanarySplit = None,
     expect_change: o.ExpectChange = False,
     off: o.Off = False,
     fleet: o.FleetOptions,
     registry: o.RegistryOptions,
 ) -> None:
-    """Route a percentage of sessions to a canary version, or remove the canary."""
+    """Route a percentage of the sessions or jobs to a canary version, or remove the canary."""
     rollouts = _rollouts(registry)
     if _version_or_off(version, off=off) is None:
-        if expect_change:
-            raise typer.BadParameter("--expect-change needs a VERSION, not --off")
+        if expect_change or split:
+            raise typer.BadParameter(f"{'--split' if split else '--expect-change'} needs a VERSION, not --off")
         order = Order("canary --off", "reload", registry.name, change=lambda: rollouts.end(CANARY))
     else:
         share, tried = _share(weight), str(version)
-        title = f"canary {tried} at {share:g} %"
+        title = f"canary {tried} at {share_text(share, split)}"
         order = Order(
             title,
             "reload",
             registry.name,
-            change=lambda: rollouts.canary(tried, share, expect_change=expect_change),
+            change=lambda: rollouts.canary(tried, share, expect_change=expect_change, split=split),
             preflight=partial(_warnings, rollouts, tried),
         )
     _run(fleet, order)

@@ -8,9 +8,10 @@ from typing import Annotated, Final
 import typer
 
 from heimdall.commands.common.parameters import DEFAULT_URL, Url, option, panel
+from worker.rollout import plan
 
 DEFAULT_TRACKING_URI: Final = "http://127.0.0.1:5000"
-DEFAULT_NAME: Final = "heimdall"
+DEFAULT_NAME: Final = plan.DEFAULT_NAME
 DEFAULT_TIMEOUT_S: Final = 60.0
 """Default time to wait for the workers. It exceeds the model validation limit, HEIMDALL_PROOF_TIMEOUT_S."""
 
@@ -35,10 +36,10 @@ check_version = _matching(
 _instance = _matching(
     "(?!all$)[A-Za-z0-9_.-]{1,128}", "a worker's name must not be `all`, and may contain only letters, digits and _ . -"
 )
-_name = _matching("[A-Za-z0-9_.-]{1,64}", "a model's name may contain only letters, digits and _ . -")
+check_name = _matching("[A-Za-z0-9_.-]{1,64}", "a model's name may contain only letters, digits and _ . -")
 
 
-def _registry_uri(uri: str) -> str:
+def check_tracking_uri(uri: str | None) -> str | None:
     """Validate the registry URI by the same rules as the worker.
 
     Without this check, MLflow would treat a host name that lacks `http://` as a local folder.
@@ -46,7 +47,8 @@ def _registry_uri(uri: str) -> str:
     from worker.config.urls import check_registry_uri  # noqa: PLC0415 - other commands start faster without it
 
     try:
-        check_registry_uri(uri)
+        if uri is not None:
+            check_registry_uri(uri)
     except ValueError as error:
         raise typer.BadParameter(f"it {error}") from None
     return uri
@@ -60,7 +62,15 @@ OptionalVersion = Annotated[
 ]
 Weight = Annotated[
     float | None,
-    option("--weight PERCENT", "Percentage of the sessions that the canary answers: above 0, and at most 100."),
+    option("--weight PERCENT", "Percentage of the sessions or jobs that the canary answers: above 0, and at most 100."),
+]
+CanarySplit = Annotated[
+    plan.Split | None,
+    option(
+        "--split session|job",
+        "What the weight is a share of. With `session`, a track stays on one version. With `job`, the canary gets "
+        "its share even of a single session. Default: `session`, or what this canary has already.",
+    ),
 ]
 ExpectChange = Annotated[
     bool,
@@ -90,12 +100,12 @@ TrackingUri = Annotated[
         "--tracking-uri URI",
         "URL of the MLflow server, or of its database: sqlite:///…",
         envvar="HEIMDALL_MLFLOW_TRACKING_URI",
-        callback=_registry_uri,
+        callback=check_tracking_uri,
     ),
 ]
 Name = Annotated[
     str,
-    _registry("--name NAME", "Name of the registered model.", envvar="HEIMDALL_MODEL_NAME", callback=_name),
+    _registry("--name NAME", "Name of the registered model.", envvar="HEIMDALL_MODEL_NAME", callback=check_name),
 ]
 Timeout = Annotated[
     float, option("--timeout SECONDS", "How long to wait for the workers' replies, in seconds.", min=0.1)

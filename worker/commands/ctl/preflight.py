@@ -17,6 +17,7 @@ from worker.rollout.compatibility import newly_refused
 from worker.rollout.contradiction import contradict_together
 from worker.rollout.plan import VersionRecord, plan_rollout, rollback_of
 from worker.rollout.registry.client import Registry
+from worker.rollout.version_files import contract_path
 from worker.telemetry.performance import summarise
 
 _SECOND_OPINION: Final = "worker.commands.ctl.second_opinion"
@@ -73,6 +74,8 @@ def _differences(registry: Registry, production: VersionRecord, record: VersionR
     unlike = f"production (version {production.version})"
     try:
         with registry.download(production) as ours, registry.download(record) as theirs:
+            if record.digest is None and contract_path(theirs) is None:
+                return []  # It can only inherit production's contract, and workers then test its fixes.
             kinds = newly_refused(_contract(ours, production), _contract(theirs, record))
             contradiction = _contradiction(ours, theirs)
     except Exception as error:  # Only workers need access to the files, and they decide whether a version is valid.
@@ -84,7 +87,7 @@ def _differences(registry: Registry, production: VersionRecord, record: VersionR
 
 def _contradiction(production: Path, candidate: Path) -> str | None:
     """Describe where a candidate contradicts production's golden recordings. Validation reports one that cannot run."""
-    order = {"production": str(production / MODEL_NAME), "candidate": str(candidate / MODEL_NAME)}
+    order = {"production": str(production), "candidate": str(candidate)}
     compared = [line for line in run_child(_SECOND_OPINION, order, _LIMITS).lines if "sigmas" in line]
     if not contradict_together([line["sigmas"] for line in compared]):
         return None

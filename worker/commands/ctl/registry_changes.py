@@ -1,19 +1,16 @@
-"""Change the rollout in the model registry, using the operator's credentials. All calls block.
-
-Commands do not lock the registry, because a killed command would leave its lock behind. Instead, when a failed
-promotion is undone, it restores only those aliases and tags that nobody has changed since.
-"""
+"""Change the rollout in the model registry, using the operator's credentials. All calls block."""
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Concatenate, ParamSpec
 
 from heimdall.errors import ModelRejected
 from worker.commands.ctl.order import Change, Choice, Promotion
+from worker.commands.ctl.undoable import UndoableRegistry
 from worker.rollout.failures import rollback_now
 from worker.rollout.plan import (
     CANARY,
+    CANARY_TAGS,
     EXPECT_CHANGE_TAG,
     FAILED_TAG,
     PAUSED_TAG,
@@ -22,108 +19,16 @@ from worker.rollout.plan import (
     ROLLBACK_TAG,
     SERVED_TAG,
     SHADOW,
+    SPLIT_TAG,
     TRIAL_TAG,
     WEIGHT_TAG,
-    planned_parts,
+    Split,
     served_rank,
     trial_started_ms,
 )
-from worker.rollout.registry.client import Registry
+from worker.rollout.registry.roles import staged_role
 
 _Params = ParamSpec("_Params")
-
-
-@dataclass(frozen=True, slots=True)
-class _Write:
-    """Undo record for one change to an alias or a version tag.
-
-    Attributes:
-        version: the version that carries the tag, or None for an alias.
-        before, after: the old and the new value. None means that the alias or tag is absent.
-    """
-
-    name: str
-    version: str | None
-    before: str | None
-    after: str | None
-
-
-class UndoableRegistry(Registry):
-    """A writable registry client that can undo its last change."""
-
-    def __init__(self, tracking_uri: str, name: str) -> None:
-        super().__init__(tracking_uri, name, with_metrics=False)
-        self._writes: list[_Write] = []
-
-    def parts(self) -> dict[str, str]:
-        """Map each role (production, canary, shadow) to the model version that the registry assigns to it.
-
-        The dict is empty if the registry has no usable version.
-        """
-        return planned_parts(self.view())
-
-    def undo(self) -> Change:
-        """Revert the last change to aliases and version tags, keeping values that other users have changed since.
-
-        Raises:
-            ModelRejected: one of the versions was deleted.
-            Unavailable: the registry does not answer.
-        """
-        writes = self._writes
-        return self._change(lambda: self._undo(writes))
-
-    def _change(self, act: Callable[[], list[str]]) -> Change:
-        self._writes = []
-        messages = self._ask(act)
-        return Change(tuple(messages) or ("nothing to change",), self.parts())
-
-    def _undo(self, writes: list[_Write]) -> list[str]:
-        messages = []
-        # Undo in reverse order, so that workers only see intermediate states that have existed before.
-        for write in reversed(writes):
-            if write.version is None:
-                messages += self._undo_alias(write)
-            elif (model_version := self._version(write.version)).tags.get(write.name) == write.after:
-                messages += self._tag(model_version, write.name, write.before)
-        return messages
-
-    def _undo_alias(self, write: _Write) -> list[str]:
-        now = self._aliases().get(write.name)
-        if now == write.after:
-            self._point(write.name, write.before)
-            return [f"{write.name} is version {write.before or 'none'} again"]
-        if now == write.before:  # The write has failed.
-            return []
-        return [f"{write.name} stays version {now or 'none'}, because somebody else has changed it"]
-
-    def _point(self, alias: str, version: str | None) -> None:
-        """Point an alias to a version, or delete the alias if `version` is None."""
-        # Recorded first, because a change may succeed although the registry does not answer in time.
-        self._writes.append(_Write(alias, None, self._aliases().get(alias), version))
-        if version is None:
-            self._client().delete_registered_model_alias(self._name, alias)
-        else:
-            self._client().set_registered_model_alias(self._name, alias, version)
-
-    def _tag(self, model_version: Any, name: str, value: str | None) -> list[str]:
-        """Set a tag on a model version, or delete the tag if `value` is None. Return messages for the user."""
-        before = model_version.tags.get(name)
-        if before == value:
-            return []
-        self._writes.append(_Write(name, model_version.version, before, value))
-        if value is None:
-            self._client().delete_model_version_tag(self._name, model_version.version, name)
-            return [f"version {model_version.version}: {name} removed (was: {before})"]
-        self._client().set_model_version_tag(self._name, model_version.version, name, value)
-        return [f"version {model_version.version}: {name} = {value}"]
-
-    def _version(self, version: str) -> Any:
-        return self._client().get_model_version(self._name, version)
-
-    def _aliases(self) -> dict[str, str]:
-        """Return the version that each alias points to. Unlike `_view`, this ignores MLflow stages."""
-        aliases = self._client().get_registered_model(self._name).aliases
-        return {str(alias): str(version) for alias, version in aliases.items()}
 
 
 def _changing(
@@ -165,7 +70,7 @@ class Rollouts(UndoableRegistry):
 
     def chosen(self, version: str) -> Choice:
         """Select `version` as the next production version, noting whether workers have served it before."""
-        return self._ask(lambda: Choice(version, SERVED_TAG in self._version(version).tags, self._production()))
+        return Choice(version, SERVED_TAG in self.find(version=version).tags, self._ask(self._production))
 
     def rollback_choice(self, serving: str | None) -> Choice:
         """Choose the model version to roll back to.
@@ -180,7 +85,7 @@ class Rollouts(UndoableRegistry):
 
     def shadow(self, version: str) -> Change:
         """Make a version the shadow, which runs beside production without affecting replies."""
-        return self._change(lambda: self._assign(SHADOW, version))
+        return self._change(lambda: self._shadow(version))
 
     def assign(self, role: str, version: str) -> None:
         """Point an alias to a new version, without any check."""
@@ -192,21 +97,25 @@ class Rollouts(UndoableRegistry):
 
     @_changing
     def promote(self, choice: Choice, before: str | None = None) -> list[str]:
-        """Point the production alias to the chosen version, and record the version `before` as its predecessor."""
+        """Put the chosen version into production, end its trial, and record `before` as its predecessor."""
         self._refuse_outdated(choice)
         version, messages = choice.version, []
-        model_version = self._version(version)
+        model_version = self._history().claim(version)
+        roles = self._roles()
         # Tags first, so that production always has a version to roll back to.
         if before is not None and before != version:
-            self._note_served(before, again=False)
+            self._history().note_served(before, again=False)
             messages += self._tag(model_version, PREVIOUS_TAG, before)
         messages += self._clear_mark(model_version)
-        if self._aliases().get(PRODUCTION) != version:
-            self._point(PRODUCTION, version)
+        if roles.get(PRODUCTION) != version:
+            self._put_into_production(version)
             messages.append(f"{PRODUCTION} is version {version}, was {choice.left or 'none'}")
-        if self._aliases().get(CANARY) == version:
-            messages += self._end(CANARY)
-        return messages
+        return messages + self._end_roles(version, roles)
+
+    def _end_roles(self, version: str, roles: dict[str, str]) -> list[str]:
+        """End the trial of a version that has gone into production. `roles` are those from before that."""
+        tried = [role for role in (CANARY, SHADOW) if roles.get(role) == version]
+        return [message for role in tried for message in self._take_role(role, version)]
 
     def _refuse_outdated(self, choice: Choice) -> None:
         """Raise `ModelRejected` if another operator has changed the production version in the meantime.
@@ -220,18 +129,20 @@ class Rollouts(UndoableRegistry):
             )
 
     def _production(self) -> str | None:
-        return self._view().aliases.get(PRODUCTION)
+        return self._roles().get(PRODUCTION)
 
     def _rollback_target(self, left: str, serving: str | None) -> str:
-        sound = {str(found.version): found.tags for found in self._versions() if FAILED_TAG not in found.tags}
-        if serving in sound and serving != left:
+        tags = {record.version: record.tags for record in self.records()}
+        sound = [version for version in tags if FAILED_TAG not in tags[version] and version != left]
+        if serving in sound:
             return str(serving)
-        served = [version for version, tags in sound.items() if SERVED_TAG in tags and version != left]
-        if served:
-            return max(served, key=lambda version: served_rank(sound[version]))
-        previous = str(self._version(left).tags.get(PREVIOUS_TAG))  # Earlier releases recorded only this tag.
-        if previous in sound:
+        served = [version for version in sound if SERVED_TAG in tags[version]]
+        previous = tags[left].get(PREVIOUS_TAG, "")
+        # The ranks know nothing of a promotion in MLflow, to or from which only the predecessor leads back.
+        if previous in sound and not (previous in served and SERVED_TAG in tags[left]):
             return previous
+        if served:
+            return max(served, key=lambda version: served_rank(tags[version]))
         raise ModelRejected(
             f"no version other than {left} is known to have served without failing: name the version to return to "
             "with `heimdall ctl promote VERSION`"
@@ -239,12 +150,14 @@ class Rollouts(UndoableRegistry):
 
     @_changing
     def rollback(self, user: str, choice: Choice) -> list[str]:
-        """Point the production alias back to an earlier version, and mark the replaced version as failed."""
+        """Put an earlier version back into production, and mark the replaced version as failed."""
         self._refuse_outdated(choice)
         left = self._version(str(choice.left))
         # Alias first: once the current version is marked as failed, there may be none to take its place.
-        self._point(PRODUCTION, choice.version)
+        roles = self._roles()
+        self._put_into_production(choice.version)
         messages = [f"{PRODUCTION} is version {choice.version}, was {left.version}"]
+        messages += self._end_roles(choice.version, roles)
         if FAILED_TAG in left.tags:  # Keep the first reason.
             return messages
         rollback = rollback_now(str(left.version), f"rolled back by {user}")
@@ -257,31 +170,44 @@ class Rollouts(UndoableRegistry):
         return messages
 
     @_changing
-    def canary(self, version: str, weight: float, *, expect_change: bool = False) -> list[str]:
-        """Make a version the canary for `weight` percent of the sessions.
+    def canary(
+        self, version: str, weight: float, *, expect_change: bool = False, split: Split | None = None
+    ) -> list[str]:
+        """Make a version the canary for `weight` percent of the sessions or jobs.
 
-        `expect_change` stays in force until the version stops being the canary, also when its weight is changed.
+        `expect_change` and `split` stay in force until the version stops being the canary, also when its weight is
+        changed.
         """
         self._refuse_production(CANARY, version)
+        before = self._roles().get(CANARY)
         # Tags first: an alias without them, or with those of an earlier canary, would mean another roll-out.
+        messages = self._start_trial(version)
         model_version = self._version(version)
-        messages = self._tag(model_version, WEIGHT_TAG, f"{weight:g}")
-        if expect_change or self._view().aliases.get(CANARY) != version:
+        if split is not None or before != version:
+            messages += self._tag(model_version, SPLIT_TAG, Split.JOB.value if split is Split.JOB else None)
+        if expect_change or before != version:
             messages += self._tag(model_version, EXPECT_CHANGE_TAG, "true" if expect_change else None)
-        return messages + self._assign(CANARY, version)
+        messages += self._tag(model_version, WEIGHT_TAG, f"{weight:g}")
+        return messages + self._assign(CANARY, version, before)
 
-    def _assign(self, part: str, version: str) -> list[str]:
-        self._refuse_production(part, version)
-        messages = self._start_trial(version) + self._clear_mark(self._version(version))
-        before = self._view().aliases.get(part)
+    def _shadow(self, version: str) -> list[str]:
+        self._refuse_production(SHADOW, version)
+        return self._start_trial(version) + self._assign(SHADOW, version, self._roles().get(SHADOW))
+
+    def _assign(self, part: str, version: str, before: str | None) -> list[str]:
+        """Give a version the role that the version `before` had."""
+        messages = self._clear_mark(self._version(version))
         if before == version:
             return messages
-        self._point(part, version)
+        if before is not None and staged_role(replaced := self._version(before)) == part:
+            messages += self._tag(replaced, WEIGHT_TAG, None)  # Its stage would give it the role back later.
+        if self._roles().get(part) != version:
+            self._point(part, version)
         return [*messages, f"{part} is version {version}, was {before or 'none'}"]
 
     def _start_trial(self, version: str) -> list[str]:
         """Give a version a new trial record, unless it is on trial already."""
-        model_version, aliases = self._version(version), self._view().aliases
+        model_version, aliases = self._version(version), self._roles()
         if FAILED_TAG not in model_version.tags and version in (aliases.get(CANARY), aliases.get(SHADOW)):
             return []
         # The last trial may have been started on a machine whose clock is ahead.
@@ -290,20 +216,23 @@ class Rollouts(UndoableRegistry):
         return [f"version {version} starts a new trial"]
 
     def _refuse_production(self, part: str, version: str) -> None:
-        if self._view().aliases.get(PRODUCTION) == version:
+        if self._production() == version:
             raise ModelRejected(
                 f"version {version} is already in {PRODUCTION}, so it cannot also be the {part}: choose another version"
             )
 
     def _end(self, part: str) -> list[str]:
-        version = self._view().aliases.get(part)
-        if version is None:
-            return []
-        self._point(part, None)
+        version = self._roles().get(part)
+        return [] if version is None else self._take_role(part, version)
+
+    def _take_role(self, part: str, version: str) -> list[str]:
+        has_alias = self._aliases().get(part) == version
+        if has_alias:
+            self._point(part, None)
         messages = [f"{part} is none, was version {version}"]
-        if part == CANARY:
-            model_version = self._version(version)
-            messages += self._tag(model_version, WEIGHT_TAG, None) + self._tag(model_version, EXPECT_CHANGE_TAG, None)
+        model_version = self._version(version)
+        if part == CANARY or not has_alias:  # In the stage Staging, the weight is what gives the role.
+            messages += [message for name in CANARY_TAGS for message in self._tag(model_version, name, None)]
         return messages
 
     @_changing

@@ -1,6 +1,7 @@
 """Check the model registry, and download, validate and load each version that should serve."""
 
 import asyncio
+import re
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
@@ -11,6 +12,7 @@ from heimdall.support.connection_advice import split_advice
 from worker.config import Settings
 from worker.errors import Unavailable
 from worker.factory import build_registry, load_options
+from worker.rollout.completion import Completer
 from worker.rollout.plan import PRODUCTION, RegistryView, VersionRecord, plan_rollout, rollback_of, rollbacks_in
 from worker.rollout.proof import load_proven
 from worker.rollout.registry.process import RegistryProcess
@@ -95,15 +97,27 @@ async def _version(registry: RegistryProcess, record: VersionRecord, alias: str,
             yield MODEL.skipped(load, "its files are not available")
             return
         yield MODEL.well(files, f"{_size(directory)} bytes from {_scheme(record.source)}")
-        yield await _loaded(directory, record, load, settings)
+        yield await _loaded(registry, directory, record, load, settings)
 
 
-async def _loaded(directory: Path, record: VersionRecord, what: str, settings: Settings) -> Finding:
+async def _loaded(
+    registry: RegistryProcess, directory: Path, record: VersionRecord, what: str, settings: Settings
+) -> Finding:
+    options = load_options(settings)
     try:
-        version = await asyncio.to_thread(load_proven, directory, record, load_options(settings))
+        if record.digest is None:  # As at a worker's first validation, except that nothing is recorded.
+            completer = Completer(registry, registry.download, options.proof, options.require_golden)
+            record = record.with_manifest(await asyncio.to_thread(completer.complete, directory, record))
+        version = await asyncio.to_thread(load_proven, directory, record, options)
     except (ModelRejected, Unavailable) as error:
-        return MODEL.wrong(what, str(error), f"heimdall model check models:/{record.name}/{record.version}")
+        return MODEL.wrong(what, str(error), _version_remedy(record, str(error)))
     return MODEL.well(what, f"validated; a full batch takes {version.model.session.full_batch_s * 1000:.0f} ms")
+
+
+def _version_remedy(record: VersionRecord, reason: str) -> str:
+    """Return the command that a refusal names, or else the one that examines the version."""
+    named = re.findall(r"`(heimdall model register [^`]+)`", reason)
+    return named[-1] if named else f"heimdall model check models:/{record.name}/{record.version}"
 
 
 def _registry_remedy(error: HeimdallError, advice: str, name: str) -> str:
@@ -122,10 +136,7 @@ def _registry_remedy(error: HeimdallError, advice: str, name: str) -> str:
 
 def _files_remedy(error: HeimdallError) -> str:
     if isinstance(error, ModelRejected):
-        return (
-            "register the version again with `heimdall model register`, which stores it in the registry as a single "
-            "ONNX file"
-        )
+        return "log or register the model again, as one ONNX file with any weights beside it, and promote that version"
     return (
         "check that the worker has credentials for the artifact store, and can download from it within "
         "HEIMDALL_DOWNLOAD_TIMEOUT_S"

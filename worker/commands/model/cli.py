@@ -71,6 +71,22 @@ def register(  # noqa: PLR0913 - a command's options
     model: o.ModelArgument,
     *,
     contract: o.Contract = None,
+    contract_from: Annotated[
+        str | None,
+        option(
+            "--contract-from VERSION",
+            "Take this version's contract, unless the model has one, and make golden vectors from its recordings. "
+            "The two versions' fixes need not agree.",
+            callback=check_version,
+        ),
+    ] = None,
+    inherit_contract: Annotated[
+        bool,
+        option(
+            "--inherit-contract",
+            "From now on, let a version without a contract take the serving version's, if their fixes agree.",
+        ),
+    ] = False,
     name: Name = DEFAULT_NAME,
     alias: Annotated[
         o.Alias,
@@ -90,7 +106,7 @@ def register(  # noqa: PLR0913 - a command's options
     embed: Annotated[bool, option("--embed", "Has no effect: external weights are always embedded.")] = False,  # noqa: ARG001
     url: Url = DEFAULT_URL,
 ) -> None:
-    """Check a model, then register it as a new version with its digest, contract and metrics."""
+    """Check a model, and register it with its digest and contract. A version of --name keeps its number."""
     from worker.commands.model.register import Registration, register_model  # noqa: PLC0415 - imports AMQP
 
     metrics = dict(_metric(text) for text in metric or [])
@@ -106,6 +122,8 @@ def register(  # noqa: PLR0913 - a command's options
             metrics=metrics,
             if_empty=if_empty,
             amqp_url=url,
+            contract_from=contract_from,
+            inherit_contract=inherit_contract,
         )
         registered = register_model(wanted, stdout(soft_wrap=True))
     if not registered:

@@ -26,6 +26,7 @@ from heimdall.wire.validation import explain
 from worker.rollout.onnx_file import OnnxFile, embed_weights, read_onnx
 from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.registry.client import Registry
+from worker.rollout.registry.files import NoWeights
 
 _FORMS: Final = "models:/NAME@ALIAS or models:/NAME/VERSION, or, for a logged model, runs:/RUN/PATH or models:/m-ID"
 _LOGGED: Final = re.compile(r"runs:/+\w+(/.*)?|models:/+m-[0-9a-f]+/?")
@@ -44,6 +45,7 @@ class Candidate:
         metrics: metrics of the training run.
         lineage: tags that record the model's source in MLflow and its training run.
         embedded: whether `model` is a temporary copy into which external weights were embedded.
+        inherited_from: the version from whose contract `contract` was derived, if any.
     """
 
     name: str
@@ -53,14 +55,11 @@ class Candidate:
     metrics: dict[str, float] = field(default_factory=dict)
     lineage: dict[str, str] = field(default_factory=dict)
     embedded: bool = False
+    inherited_from: str | None = None
 
 
 class NoSuchModel(Exception):
     """Raised when an argument does not refer to a usable model or file."""
-
-
-class NoWeights(NoSuchModel):
-    """Raised when a model's external weights cannot be embedded in its ONNX file."""
 
 
 @contextmanager
@@ -87,11 +86,10 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     else:
         provide = _registered
     with ExitStack() as exits:
-        found = exits.enter_context(provide(source, tracking_uri, weights=False))
-        if contract is None and found.version is None:  # A registered version's contract was chosen before.
+        found = exits.enter_context(provide(source, tracking_uri, weights=weights))
+        if contract is None and not (found.version and found.version.digest):  # Its validation chose the contract.
             _refuse_override(found)
-        if weights and _has_weights_elsewhere(found.model):  # Only now, as the other files of a run may be large.
-            found = exits.enter_context(provide(source, tracking_uri, weights=True))
+        if weights and _has_weights_elsewhere(found.model):  # A download has embedded them already.
             whole = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="heimdall-embed-")), MODEL_NAME)
             try:
                 embed_weights(found.model, whole)
@@ -142,6 +140,10 @@ def check_readable(path: Path) -> None:
 
 @contextmanager
 def _local(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candidate]:  # noqa: ARG001 - as the others
+    if "://" in source:
+        raise NoSuchModel(
+            f"{source}: a model cannot be read from such an address. Give a local file, or its URI in MLflow: {_FORMS}"
+        )
     path = BUILTIN if names_builtin(source) else Path(source)
     check_readable(path)
     contract = _contract_of(path)
@@ -172,6 +174,8 @@ def _logged(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candid
         try:
             directory = exits.enter_context(registry.download_logged(source, weights=weights))
             metrics, lineage = registry.metrics_of_logged(source), _lineage(source, registry.run_of_logged(source))
+        except NoWeights:
+            raise
         except ModelRejected as error:
             raise NoSuchModel(f"{source}: {error}") from error
         model = directory / MODEL_NAME

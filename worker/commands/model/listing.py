@@ -11,7 +11,18 @@ from heimdall.wire.control import Rollback
 from heimdall.wire.text import printable
 from worker.commands.ctl.evidence import FleetFigures, fleet_figures
 from worker.commands.ctl.view import show_warnings
-from worker.rollout.plan import CANARY, SERVED_TAG, RegistryView, VersionRecord, planned_parts, weight_of
+from worker.rollout.plan import (
+    CANARY,
+    LOADED_TAG,
+    SERVED_TAG,
+    RegistryView,
+    Split,
+    VersionRecord,
+    planned_parts,
+    share_text,
+    split_of,
+    weight_of,
+)
 from worker.rollout.registry.client import Registry
 from worker.telemetry.performance import Summary, summarise
 
@@ -45,8 +56,11 @@ class ListedVersion(BaseModel):
         role: the version's aliases, or `production` if it replaces a version that was rolled back. A version that was
             rolled back has no role.
         aliases: the registry's aliases that name the version, whether or not it may serve.
-        weight: the canary's share of the sessions, percent, or None for other versions.
-        verdict: `rolled back`, `serving`, `served` (formerly in production), or None if nothing is known.
+        weight: the canary's share, percent, or None for other versions.
+        split: whether that is a share of the sessions or of the jobs.
+        verdict: `rolled back`, `serving`, `refused`, `served` (formerly in production), or None if nothing is known.
+        refusal: why a worker has not loaded the version for its role, with the remedy.
+        inherited_from: the version from which it has its contract or its golden recordings.
         figures: statistics summed over all processes that serve the version or have served it, or None.
     """
 
@@ -54,9 +68,12 @@ class ListedVersion(BaseModel):
     role: str | None
     aliases: list[str]
     weight: float | None = None
+    split: Split | None = None
     created_at: datetime
     training_run_id: str | None
     verdict: str | None
+    refusal: str | None = None
+    inherited_from: str | None = None
     rollback: Rollback | None
     figures: Summary | None
 
@@ -90,25 +107,31 @@ def _listed(record: VersionRecord, view: RegistryView, fleet: FleetFigures) -> L
     version = record.version
     roles = {role for role, named in (*view.aliases.items(), *planned_parts(view).items()) if named == version}
     reports, rollback = fleet.reports(version), fleet.rollback(record)
+    is_canary = CANARY in roles and rollback is None
     return ListedVersion(
         version=version,
         role=", ".join(sorted(roles)) if roles and rollback is None else None,
         aliases=sorted(alias for alias, named in view.aliases.items() if named == version),
-        weight=weight_of(record) if CANARY in roles and rollback is None else None,
+        weight=weight_of(record) if is_canary else None,
+        split=split_of(record) if is_canary else None,
         created_at=datetime.fromtimestamp(record.created_ms // 1000, UTC),
         training_run_id=record.training_run,
-        verdict=_verdict(record, rollback, serves=fleet.serves(version)),
+        verdict=_verdict(record, rollback, fleet),
+        refusal=None if rollback else fleet.refusal(version),
+        inherited_from=record.manifest.inherited_from if record.manifest else None,
         rollback=rollback,
         figures={"processes": len(reports), **summarise(version, reports)} if reports else None,
     )
 
 
-def _verdict(record: VersionRecord, rollback: Rollback | None, *, serves: bool) -> str | None:
+def _verdict(record: VersionRecord, rollback: Rollback | None, fleet: FleetFigures) -> str | None:
     if rollback is not None:
         return "rolled back"
-    if serves:
+    if fleet.serves(record.version):
         return "serving"
-    return "served" if SERVED_TAG in record.tags else None
+    if fleet.refusal(record.version):
+        return "refused"
+    return "served" if SERVED_TAG in record.tags or LOADED_TAG in record.tags else None
 
 
 def show(listing: Listing, console: Console) -> None:
@@ -128,11 +151,16 @@ def show(listing: Listing, console: Console) -> None:
         ]
         console.print()
         print_table(console, ["whole fleet, since loading", *compared], rows)
-    show_warnings(map(printable, listing.warnings), console)
+    refusals = [
+        f"version {listed.version} is refused: {listed.refusal}" for listed in listing.versions if listed.refusal
+    ]
+    show_warnings(map(printable, [*refusals, *listing.warnings]), console)
 
 
 def _version_row(listed: ListedVersion) -> list[str]:
     verdict = listed.verdict if listed.rollback is None else listed.rollback.verdict
-    role = listed.role if listed.weight is None else f"{listed.role} at {listed.weight:g} %"
+    role = listed.role if listed.weight is None else f"{listed.role} at {share_text(listed.weight, listed.split)}"
+    if listed.verdict == "refused":
+        role = f"named as {role}"
     cells = (listed.version, role, f"{listed.created_at:%Y-%m-%d %H:%M}", listed.training_run_id, verdict)
     return [printable(cell or "-") for cell in cells]

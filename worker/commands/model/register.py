@@ -1,4 +1,4 @@
-"""`heimdall model register`: check a model, and add it to the registry."""
+"""`heimdall model register`: check a model, and add it to the registry or complete it there."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -12,7 +12,7 @@ from heimdall.commands.common.messages import silence_amqp
 from heimdall.errors import BrokerUnreachable, ModelRejected
 from heimdall.model.files import file_digest
 from worker.child import ChildLimits
-from worker.commands.ctl.execution import NoWorkers, promote
+from worker.commands.ctl.execution import NoWorkers, carry_out, promote
 from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TIMEOUT_S
 from worker.commands.ctl.order import Order
 from worker.commands.ctl.preflight import warnings_about
@@ -22,8 +22,10 @@ from worker.commands.ctl.view import show as show_status
 from worker.commands.ctl.view import show_warnings
 from worker.commands.model.check.command import examine_in_child
 from worker.commands.model.check.report import show
-from worker.commands.model.inputs import Candidate, candidate
-from worker.rollout.plan import PRODUCTION, TRAINING_RUN_TAG
+from worker.commands.model.completing import record_manifest, version_to_complete, with_contract
+from worker.commands.model.inputs import Candidate, NoSuchModel, candidate
+from worker.rollout.manifest import INHERIT_TAG
+from worker.rollout.plan import PRODUCTION, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.registry.client import Registry
 from worker.rollout.registry.database import NoRegistry
 
@@ -39,6 +41,8 @@ class Registration:
         max_batch: largest batch size to check, or None to skip the checks.
         limits: resource limits of the child process that runs the model.
         amqp_url: broker of the workers that validate the version before it replaces production.
+        contract_from: the version from whose contract and golden recordings to derive the contract, if any.
+        inherit_contract: whether to let versions without a contract take the serving version's.
     """
 
     model: str
@@ -51,10 +55,14 @@ class Registration:
     metrics: dict[str, float]
     if_empty: bool
     amqp_url: str
+    contract_from: str | None = None
+    inherit_contract: bool = False
 
 
 def register_model(wanted: Registration, console: Console) -> bool:
     """Register a model unless a check fails, and print the next step.
+
+    A version of the registered model itself is completed, and keeps its number. Any other model becomes a new version.
 
     Returns:
         True if the model was registered and got its alias, or was skipped because of `if_empty`.
@@ -67,12 +75,43 @@ def register_model(wanted: Registration, console: Console) -> bool:
         console.print(f"{wanted.name} already has a version, so nothing was registered.")
         return True
     with candidate(wanted.model, wanted.contract, wanted.tracking_uri) as found:
-        return _register(found, registry, wanted, console)
+        record = version_to_complete(found, wanted.name)
+        if record is not None and record.digest is not None and wanted.contract_from is not None:
+            record = None
+        if record is not None and wanted.inherit_contract:  # First, because this version may need it.
+            _allow_inheritance(registry, wanted, console)
+        may_inherit = record is not None and record.digest is None and wanted.contract is None
+        # The old entry of a model that is copied is irrelevant. The role goes into the command that a refusal names.
+        named = replace(found, version=record and replace(record, alias=wanted.alias or ""))
+        with with_contract(named, registry, wanted.contract_from, wanted.limits, may_inherit=may_inherit) as whole:
+            if not _passes(whole, wanted, console):
+                return False
+            if record is None:
+                return _add(whole, registry, wanted, console)
+            return _complete(whole, record, registry, wanted, console)
 
 
-def _register(found: Candidate, registry: Registry, wanted: Registration, console: Console) -> bool:
-    if not _passes(found, wanted, console):
-        return False
+def _complete(
+    found: Candidate, record: VersionRecord, registry: Registry, wanted: Registration, console: Console
+) -> bool:
+    if wanted.metrics:
+        if record.run_id is None:
+            raise NoSuchModel(f"--metric: version {record.version} has no run in which to record metrics")
+        registry.log_metrics(record.run_id, wanted.metrics)
+    if record.digest is None:
+        record = record_manifest(found, registry, record)
+    console.print(f"{wanted.name} version {record.version} is complete, {record.digest}")
+    if wanted.alias is not None and _has_production(registry):
+        return _join(record.version, registry, wanted, console)
+    if wanted.alias is not None:
+        Rollouts(wanted.tracking_uri, wanted.name).assign(wanted.alias, record.version)
+    if record.version in registry.view().aliases.values():
+        return _reload(wanted, console)
+    console.print(_next(wanted, record.version))
+    return True
+
+
+def _add(found: Candidate, registry: Registry, wanted: Registration, console: Console) -> bool:
     created = registry.absent_file()
     metrics = found.metrics | wanted.metrics
     joins_production = wanted.alias is not None and _has_production(registry)
@@ -83,13 +122,40 @@ def _register(found: Candidate, registry: Registry, wanted: Registration, consol
     console.print(f"{wanted.name} version {version} is registered, {file_digest(found.model)}")
     if TRAINING_RUN_TAG in found.lineage:
         console.print(f"Its tag {TRAINING_RUN_TAG} links it to the training run {found.lineage[TRAINING_RUN_TAG]}.")
+    if wanted.inherit_contract:
+        _allow_inheritance(registry, wanted, console)
     if joins_production:
-        show_warnings(warnings_about(registry, version), console)
-        if wanted.alias == PRODUCTION:
-            return _promote(version, wanted, console)
-        Rollouts(wanted.tracking_uri, wanted.name).assign(str(wanted.alias), version)
+        return _join(version, registry, wanted, console)
     console.print(_next(wanted, version))
     return True
+
+
+def _allow_inheritance(registry: Registry, wanted: Registration, console: Console) -> None:
+    registry.allow_inheritance()
+    console.print(f"{wanted.name} has the tag {INHERIT_TAG}, so later versions need no contract of their own.")
+
+
+def _join(version: str, registry: Registry, wanted: Registration, console: Console) -> bool:
+    """Give a version its role in a registry that has a production version."""
+    show_warnings(warnings_about(registry, version), console)
+    if wanted.alias == PRODUCTION:
+        return _promote(version, wanted, console)
+    Rollouts(wanted.tracking_uri, wanted.name).assign(str(wanted.alias), version)
+    console.print(_next(wanted, version))
+    return True
+
+
+def _reload(wanted: Registration, console: Console) -> bool:
+    """Make the workers load a version that has a role, which they may have refused so far."""
+    try:
+        status = asyncio.run(_command_workers(wanted.amqp_url, Order("reload", "reload", wanted.name)))
+    except NoWorkers:
+        status = None
+    if status is None or not status.called:
+        console.print("It has its role in the registry, so workers will load it when they start.")
+        return True
+    show_status(status, console)
+    return status.agreed
 
 
 def _has_production(registry: Registry) -> bool:
@@ -104,7 +170,7 @@ def _promote(version: str, wanted: Registration, console: Console) -> bool:
     rollouts = Rollouts(wanted.tracking_uri, wanted.name)
     order = Order(f"promote {version}", "reload", wanted.name, promotion=rollouts.promotion(version))
     try:
-        status = asyncio.run(_promote_with_workers(wanted.amqp_url, order))
+        status = asyncio.run(_command_workers(wanted.amqp_url, order))
     except NoWorkers:
         pass
     else:
@@ -120,14 +186,15 @@ def _promote(version: str, wanted: Registration, console: Console) -> bool:
     return True
 
 
-async def _promote_with_workers(url: str, order: Order) -> OrderStatus:
+async def _command_workers(url: str, order: Order) -> OrderStatus:
     silence_amqp()
     async with AsyncExitStack() as stack:
         try:
             fleet = await stack.enter_async_context(open_fleet(url))
         except BrokerUnreachable as error:
             raise NoWorkers(str(error)) from error
-        return await promote(fleet, order, DEFAULT_TIMEOUT_S)
+        act = carry_out if order.promotion is None else promote
+        return await act(fleet, order, DEFAULT_TIMEOUT_S)
 
 
 def _refusal(registry: Registry, version: str, limits: ChildLimits) -> str | None:
@@ -147,8 +214,7 @@ def _refusal(registry: Registry, version: str, limits: ChildLimits) -> str | Non
 def _passes(found: Candidate, wanted: Registration, console: Console) -> bool:
     if wanted.max_batch is None:
         return True
-    # Check only the file. When a version is registered again, its old registry entry is irrelevant.
-    report = examine_in_child(replace(found, version=None), wanted.max_batch, wanted.limits)
+    report = examine_in_child(found, wanted.max_batch, wanted.limits)
     show(report, console)
     if not report.passed:
         console.print("Nothing was registered.")
@@ -161,7 +227,8 @@ def _next(wanted: Registration, version: str) -> str:
     if wanted.alias is None:
         return (
             f"It has no alias, so workers do not use it yet. To serve it, run `heimdall ctl promote {version}{name}`. "
-            f"To try it beside production first, run `heimdall ctl canary {version} --weight 10{name}`."
+            f"To try it beside production first, run `heimdall ctl canary {version} --weight 10{name}`. If you use "
+            "MLflow's stages, move it to Production there instead."
         )
     role = {
         "production": "so it will answer all jobs",
@@ -169,6 +236,6 @@ def _next(wanted: Registration, version: str) -> str:
         "shadow": "so it will run beside production, for comparison only",
     }[wanted.alias]
     return (
-        f"The alias {wanted.alias} points to this version, {role}. To make the workers load it now, run `heimdall ctl "
+        f"This version has the role {wanted.alias}, {role}. To make the workers load it now, run `heimdall ctl "
         f"reload{name}`."
     )

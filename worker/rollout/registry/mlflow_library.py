@@ -4,7 +4,7 @@ import gc
 import logging
 import os
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -16,6 +16,8 @@ from worker.errors import Unavailable
 
 NOT_THERE: Final = frozenset({"RESOURCE_DOES_NOT_EXIST", "INVALID_PARAMETER_VALUE"})
 """MLflow error codes that mean "not found"."""
+NOT_READABLE: Final = NOT_THERE | {"PERMISSION_DENIED"}
+ALREADY_THERE: Final = frozenset({"RESOURCE_ALREADY_EXISTS"})
 _MAX_TEXT: Final = 300
 _ALLOW_HOST: Final = (
     " - add the host and port of HEIMDALL_MLFLOW_TRACKING_URI to the MLflow server's --allowed-hosts "
@@ -84,6 +86,16 @@ def file_transfer() -> Iterator[None]:
         yield
     finally:
         os.environ[_TIMEOUT] = before
+
+
+@contextmanager
+def ignoring(codes: Container[str]) -> Iterator[None]:
+    """Suppress MLflow's errors that have one of these codes."""
+    try:
+        yield
+    except load_mlflow().exceptions.MlflowException as error:
+        if error.error_code not in codes:
+            raise
 
 
 def all_pages(search: Callable[..., Any], *arguments: Any) -> Iterator[Any]:

@@ -19,8 +19,9 @@ from typing import Any, Final
 from heimdall.errors import ModelRejected
 from worker import child
 from worker.errors import Unavailable
+from worker.rollout.manifest import Manifest
 from worker.rollout.plan import RegistryView, VersionRecord
-from worker.rollout.registry.client import Registry
+from worker.rollout.registry import calls
 from worker.rollout.registry.fingerprint import LastView, parse_view, registry_fingerprint
 
 IDLE_S: Final = 10.0
@@ -117,6 +118,15 @@ class RegistryProcess:
         record = self._ask("last_served", self._look_s, besides=besides)
         return VersionRecord(**record) if record else None
 
+    def allows_inheritance(self) -> bool:
+        """Return whether versions may take the serving version's contract. Raises the same errors as `view`."""
+        return bool(self._ask("allows_inheritance", self._look_s))
+
+    def record_manifest(self, version: str, manifest: Manifest, contract: Path | None) -> VersionRecord:
+        """Record a version's manifest unless it has one, and return its record. Raises as `mark_failed` does."""
+        arguments = {"version": version, "manifest": manifest.model_dump(), "contract": contract and str(contract)}
+        return VersionRecord(**self._ask("record_manifest", self._download_s, **arguments))
+
     def try_tagging(self, version: str) -> None:
         """Check that the user may set tags on a version. Raises the same errors as `mark_failed`."""
         self._ask("try_tagging", self._look_s, version=version)
@@ -191,7 +201,7 @@ class RegistryProcess:
             if self._child.alive:
                 return self._child
             self._child.close()
-        self._child = running = child.start(Registry.__module__)
+        self._child = running = child.start(calls.__name__)
         if self._closed:  # `close` may have come before there was a child to kill.
             running.kill()
         self._call(running, "prepare", child.START_S, {})  # Importing MLflow does not count as the registry's time.

@@ -7,8 +7,10 @@ with the registry's own server and with object stores, because MLflow would send
 import re
 from collections.abc import Iterator
 from operator import attrgetter
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
+from urllib.request import url2pathname
 
 from heimdall.errors import ModelRejected
 from worker.rollout.registry.mlflow_library import all_pages, load_mlflow
@@ -44,6 +46,14 @@ def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
             if not source.startswith("runs:") or address in source_files(client, folder, tracking_uri):
                 return {address: name}
     return {}
+
+
+def local_path(address: str) -> Path | None:
+    """Return the path that an address names on this machine, or None if it is elsewhere."""
+    parts = urlsplit(address)
+    if parts.scheme not in _LOCAL:
+        return None
+    return Path(url2pathname(parts.path) if parts.scheme else address)
 
 
 def run_of(client: Any, source: str) -> str | None:

@@ -27,6 +27,7 @@ from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.swap_figures import LiveReport, SwapFigures, p99_ratio, read_event
 from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, TRIAL_TAG, WEIGHT_TAG
+from worker.rollout.registry.history import OWNER_TAG
 
 
 @pytest.fixture(scope="module")
@@ -54,20 +55,27 @@ def promote(rollouts: Rollouts, version: str, before: str | None = None) -> Chan
 
 def contents(rollouts: Rollouts) -> tuple[dict[str, str], dict[str, dict[str, str]]]:
     """Read all aliases and tags."""
-    return rollouts._aliases(), {str(found.version): dict(found.tags) for found in rollouts._versions()}
+    return rollouts._aliases(), {record.version: tags(rollouts, record.version) for record in rollouts.records()}
 
 
 def tags(rollouts: Rollouts, version: str) -> dict[str, str]:
-    """Return the tags of a version, excluding its digest."""
+    """Return the tags of a version, excluding those that only identify it."""
     found = rollouts._version(version).tags
-    return {name: value for name, value in found.items() if name != "heimdall.digest"}
+    return {name: value for name, value in found.items() if name not in {"heimdall.digest", OWNER_TAG}}
 
 
 def answer(instance: str, *, ok: bool = True, state: str = "serving", **parts: str) -> CommandReply:
     """Build a worker's reply."""
     serving = [ServedVersion(name="heimdall", version=v, alias=a, digest="sha256:0") for a, v in parts.items()]
     return CommandReply(
-        command_id="c", command="reload", instance=instance, ok=ok, detail="message", state=state, serving=serving
+        command_id="c",
+        command="reload",
+        instance=instance,
+        model="heimdall",
+        ok=ok,
+        detail="message",
+        state=state,
+        serving=serving,
     )
 
 
@@ -99,6 +107,8 @@ def test_version_argument_must_be_a_positive_integer(version: str) -> None:
         ["canary", "2", "--weight", "101"],
         ["canary", "2", "--weight", "nan"],
         ["canary", "2", "--weight", "5", "--off"],
+        ["canary", "2", "--weight", "5", "--split", "request"],
+        ["canary", "--off", "--split", "job"],
         ["shadow"],
         ["shadow", "2", "--off"],
         ["ping", "--instance", "all"],

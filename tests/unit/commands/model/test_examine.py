@@ -293,10 +293,14 @@ def test_empty_mel_filters_are_a_warning(tmp_path):
     assert "4 of 8 mel filters contain no frequency bin (the first is number 1)" in only(report, "features").found
 
 
-@pytest.mark.parametrize("digest", [None, "sha256:" + "0" * 64])
-def test_missing_or_wrong_digest_fails(tmp_path, digest):
-    """A missing or wrong model digest is reported as a failure, and the other checks still run."""
-    report = report_on(tmp_path, version=record(digest))
+def test_version_needs_no_digest_before_its_first_validation(tmp_path):
+    """Workers record it themselves."""
+    assert failures(report_on(tmp_path, version=record(None))) == []
+
+
+def test_wrong_digest_fails(tmp_path):
+    """A wrong model digest is reported as a failure, and the other checks still run."""
+    report = report_on(tmp_path, version=record("sha256:" + "0" * 64))
     assert [name for name, _ in failures(report)] == ["digest", "worker"]
     assert statuses(report)["batch"] == "ok"
 

@@ -69,6 +69,12 @@ def test_golden_names_the_file_that_it_was_given(tmp_path):
     assert (ran.exit_code, "gone.npy" in ran.stderr, "sigmf-meta" in ran.stderr) == (2, True, False)
 
 
+def test_address_in_an_object_store_is_refused_with_the_forms_that_work():
+    """It is not a file that is missing."""
+    ran = model_command("check", "s3://models/net.onnx")
+    assert (ran.exit_code, "models:/NAME" in ran.stderr, "no such file" in ran.stderr) == (2, True, False)
+
+
 @pytest.mark.parametrize("name", UPSTREAM)
 def test_preset_of_a_network_is_its_shipped_draft(tmp_path, request, name):
     """It gives what `--like` gives with the example's file, and cannot be combined with that option."""

@@ -11,7 +11,8 @@ from heimdall.commands.common.messages import stderr, stdout
 from heimdall.doctor.finding import Finding, State
 from worker.child import ChildLimits, run_child
 from worker.commands.model.check.report import INTERIOR, Report, show
-from worker.commands.model.inputs import Candidate, NoWeights, candidate
+from worker.commands.model.inputs import Candidate, candidate
+from worker.rollout.registry.files import NoWeights
 
 
 def check_model(  # noqa: PLR0913 - a command's options

@@ -33,6 +33,7 @@ from worker.commands.model.inputs import Candidate
 from worker.rollout.loading import LoadOptions, batch_buckets, load_version
 from worker.rollout.onnx_file import OnnxFile, external_data, read_onnx
 from worker.rollout.plan import VersionRecord
+from worker.rollout.version_files import find_change, stored_digest
 
 _REPEATS: Final = 3
 _CHECKS: Final = ("file", "contract", "graph", "runtime", "features", "golden", "answers", "batch", "timing", "worker")
@@ -80,10 +81,11 @@ def _failed(report: Report, check: str) -> bool:
 
 
 def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
-    digest, size = file_digest(candidate.model), candidate.model.stat().st_size
+    digest = stored_digest(candidate.model) if candidate.version else file_digest(candidate.model)
+    size = candidate.model.stat().st_size
     report.facts = {"bytes": size, "digest": digest}
     if candidate.version is not None:
-        _check_version(candidate.version, digest, report, embedded=candidate.embedded)
+        _check_version(candidate.version, candidate.model, report)
     try:
         file = read_onnx(candidate.model)
     except ValueError as error:
@@ -106,22 +108,11 @@ def _megabytes(size: int) -> str:
     return f"{size / _MEBIBYTE:.1f} MiB" if size >= _MEBIBYTE else f"{size / 1024:.1f} KiB"
 
 
-def _check_version(record: VersionRecord, digest: str, report: Report, *, embedded: bool) -> None:
-    again = f"register it with `heimdall model register models:/{record.name}/{record.version}`"
-    if embedded:
-        report.fail("digest", f"version {record.version} has its weights in other files, so workers reject it", again)
-    elif record.digest is None:
-        report.fail(
-            "digest",
-            f"version {record.version} has no tag heimdall.digest, so workers reject it",
-            f"{again}, or set the tag",
-        )
-    elif record.digest != digest:
-        report.fail(
-            "digest",
-            f"the file's digest is {digest}, but the registry records {record.digest}",
-            "register the file again",
-        )
+def _check_version(record: VersionRecord, model: Path, report: Report) -> None:
+    if record.digest is None:
+        report.ok("digest", "none is recorded yet; the first validation will do that")
+    elif found := find_change(model.parent, record):
+        report.fail("digest", found, "restore the files, or register them again as a new version")
     else:
         report.ok("digest", "matches the registry")
 
@@ -231,8 +222,9 @@ def _as_a_worker(candidate: Candidate, contract: bytes, max_batch: int, report: 
         else:
             (directory / MODEL_NAME).symlink_to(candidate.model.resolve())
         (directory / CONTRACT_NAME).write_bytes(contract)
-        stored = None if candidate.embedded else candidate.version
-        record = stored or VersionRecord("", "", "", report.facts["digest"], "", None, 0)
+        record = VersionRecord("", "", "", file_digest(candidate.model), "", None, 0)
+        if candidate.version is not None and _failed(report, "digest"):
+            record = candidate.version
         try:
             load_version(directory, record, LoadOptions(max_batch))
         except ModelRejected as error:

@@ -1,0 +1,38 @@
+"""Compare two models' fixes on golden recordings. A model may crash or hang, so do this in a child process."""
+
+from collections.abc import Iterator
+
+from heimdall.model.contract.document import Golden
+from heimdall.model.model import Model, golden_recording
+from heimdall.model.outputs import Estimate, read_second_position
+from heimdall.support.job_errors import JobError
+from worker.rollout.contradiction import Difference, difference
+
+
+def golden_differences(production: Model, candidate: Model) -> Iterator[Difference | None]:
+    """Yield how the fixes differ, for each of production's golden recordings that production locates.
+
+    None stands for a recording that the candidate does not locate.
+    """
+    for golden in production.contract.golden:
+        if golden.tensors is None and (ours := _locate(production, golden)):
+            theirs = _locate(candidate, golden)
+            yield difference(ours, theirs) if theirs else None
+
+
+def _locate(model: Model, golden: Golden) -> list[Estimate]:
+    """Return the fix with its second position, if any, or nothing if the model has no fix for the recording."""
+    try:
+        recording = golden_recording(golden)
+        model.admission.check(recording)
+        item = model.item(recording)
+        outputs = model.run(model.features(item))
+    except JobError:
+        return []
+    estimates = model.read(outputs, [item.rows.origin])
+    if estimates.faults[0]:
+        return []
+    if not model.contract.details.second_position:
+        return [estimates.items[0]]
+    second = read_second_position(model.contract, {name: rows[0] for name, rows in outputs.items()}, item.rows.origin)
+    return [estimates.items[0], second] if second else [estimates.items[0]]

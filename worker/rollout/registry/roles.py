@@ -1,0 +1,59 @@
+"""Read which version has which role from a registered model's aliases, or from its stages.
+
+A model without the alias `production` uses stages. Its production version is the newest in the stage `Production`. A
+version in `Staging` is on trial once it has a canary weight: as the canary, or with the weight 0 as the shadow.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from worker.rollout.plan import CANARY, PRODUCTION, SHADOW, SPLIT_TAG, WEIGHT_TAG, Split, VersionRecord, percent_in
+
+ROLES: Final = (PRODUCTION, CANARY, SHADOW)
+PRODUCTION_STAGE: Final = "Production"
+ARCHIVED_STAGE: Final = "Archived"
+_TRIAL_STAGE: Final = "Staging"
+
+
+def roles_of(model: Any, versions: Callable[[], Iterable[Any]]) -> dict[str, str]:
+    """Return the version in each role. `versions` lists the model's versions, and is called only if stages count."""
+    named = {str(alias): str(version) for alias, version in model.aliases.items()}
+    if PRODUCTION not in named:
+        oldest_first = sorted(versions(), key=lambda version: int(version.version))
+        named = {role: str(version.version) for version in oldest_first if (role := staged_role(version))} | named
+    return {role: named[role] for role in ROLES if role in named}
+
+
+def staged_role(model_version: Any) -> str | None:
+    """Return the role that a version's stage asks for, if any."""
+    if model_version.current_stage == PRODUCTION_STAGE:
+        return PRODUCTION
+    if model_version.current_stage == _TRIAL_STAGE and WEIGHT_TAG in model_version.tags:
+        return SHADOW if percent_in(model_version.tags[WEIGHT_TAG]) == 0 else CANARY
+    return None
+
+
+def passed_over(model: Any, roles: Mapping[str, str], canary: VersionRecord | None) -> Iterator[str]:
+    """Yield a sentence for each mark of a registered model that seems to give a version a role, but does not."""
+    marks = [
+        (str(version), f"the alias `{alias}`", alias.lower(), f"workers read only `{alias.lower()}`, in lower case")
+        for alias, version in model.aliases.items()
+        if alias.lower() in ROLES
+    ]
+    marks += [
+        (str(latest.version), f"the stage {PRODUCTION_STAGE}", PRODUCTION, f"the alias `{PRODUCTION}` takes precedence")
+        for latest in model.latest_versions or ()
+        if latest.current_stage == PRODUCTION_STAGE
+    ]
+    for version, mark, role, reason in marks:
+        if roles.get(role) != version:
+            yield f"version {version} has {mark}, but does not serve as {role}, because {reason}"
+    if canary is not None:
+        yield from _unreadable_tags(canary)
+
+
+def _unreadable_tags(canary: VersionRecord) -> Iterator[str]:
+    if WEIGHT_TAG in canary.tags and percent_in(canary.tags[WEIGHT_TAG]) is None:
+        yield f"the canary {canary.version} gets no jobs, because its tag {WEIGHT_TAG} is not a number from 0 to 100"
+    if canary.tags.get(SPLIT_TAG, Split.SESSION) not in tuple(Split):
+        yield f"the canary {canary.version} is chosen by session, because its tag {SPLIT_TAG} is not `job`"

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import signal
 import subprocess
 from pathlib import Path
@@ -135,16 +136,32 @@ def test_up_command_recovers_from_paused_workers_a_power_cut_and_server_crashes(
 
 
 def test_up_command_names_the_version_that_serves_if_production_cannot_be_loaded(tmp_path):
-    """A version that was added with MLflow alone has no digest, so the worker falls back."""
+    """A version that was added with MLflow alone has no files, so the worker falls back."""
     with heimdall_up(tmp_path, "--model", str(TORINO_MODEL)) as up:
         uri = re.search(r"HEIMDALL_MLFLOW_TRACKING_URI=(\S+)", up.log.read_text())[1]
     client = Registry(uri, "heimdall")._client()
-    client.create_model_version("heimdall", client.get_model_version("heimdall", "1").source)
+    client.create_model_version("heimdall", str(tmp_path / "gone"))
     client.set_registered_model_alias("heimdall", "production", "2")
     with heimdall_up(tmp_path) as up:
         said = " ".join(up.log.read_text().split())
     assert "version 2 is in production, but the worker could not load it" in said
     assert "running, with version 1 " in said
+
+
+def test_up_command_serves_from_the_users_registry_and_leaves_its_roll_out_alone(tmp_path, registry_file):
+    """Other commands find that registry, and nothing is registered or promoted in it."""
+    uri = f"sqlite:///{shutil.copy(registry_file, tmp_path)}"
+    theirs = Registry(uri, "theirs")
+    theirs.register(TORINO_MODEL, alias="production")
+    theirs.register(TORINO_MODEL, alias=None)
+    with heimdall_up(tmp_path, "--tracking-uri", uri, "--name", "theirs"):
+        assert json.loads(heimdall(tmp_path, "locate", SCENE, "--json").stdout)["model"]["name"] == "theirs"
+        listed = json.loads(heimdall(tmp_path, "model", "list", "--json").stdout)["versions"]
+    assert [(version["version"], version["role"], version["verdict"]) for version in listed] == [
+        ("2", None, None),
+        ("1", "production", "serving"),
+    ]
+    assert not (tmp_path / "up/data/mlflow.db").exists()
 
 
 def test_demo_locates_every_job_through_a_broker(tmp_path):

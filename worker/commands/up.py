@@ -4,6 +4,7 @@ The exit code is 0 after Ctrl-C, and 1 if a component fails to start or exits. I
 invalid, or if `heimdall up` is already running.
 """
 
+import os
 import shlex
 import shutil
 import signal
@@ -22,7 +23,9 @@ from heimdall.commands.common.parameters import option
 from heimdall.errors import HeimdallError
 from heimdall.local import Locator
 from heimdall.solver import BUILTIN
+from worker.commands.ctl.options import DEFAULT_NAME, check_name, check_tracking_uri
 from worker.stack.errors import AlreadyRunning, LocalStackError
+from worker.stack.foreign_registry import ForeignRegistry
 from worker.stack.installation import Installation, running
 from worker.stack.source import Source
 
@@ -54,6 +57,22 @@ Model = Annotated[
         ),
     ),
 ]
+TrackingUri = Annotated[
+    str | None,
+    option(
+        "--tracking-uri URI",
+        "Serve from your own MLflow, instead of a private registry. Nothing is registered or promoted there.",
+        callback=check_tracking_uri,
+    ),
+]
+Name = Annotated[
+    str | None,
+    option(
+        "--name NAME",
+        "With --tracking-uri: the registered model. Default: HEIMDALL_MODEL_NAME, MLFLOW_MODEL_NAME, or heimdall.",
+        callback=check_name,
+    ),
+]
 Temporary = Annotated[bool, option("--temporary", "Start with an empty registry, and keep nothing.")]
 Servers = Annotated[
     Source | None,
@@ -78,21 +97,28 @@ app = command_app()
         "usual settings from the environment. It has up to one process per core, unless HEIMDALL_PROCESSES is set."
     )
 )
-def up(*, model: Model = None, temporary: Temporary = False, servers: Servers = None) -> None:
+def up(
+    *,
+    model: Model = None,
+    temporary: Temporary = False,
+    servers: Servers = None,
+    tracking_uri: TrackingUri = None,
+    name: Name = None,
+) -> None:
     """Run RabbitMQ, Redis, a model registry, a worker, the gateway and the map on this machine, until Ctrl-C."""
     messages = stderr(soft_wrap=True)
-    if missing := [name for name in _SERVICES_NEED if find_spec(name) is None]:
+    if missing := [package for package in _SERVICES_NEED if find_spec(package) is None]:
         remedy = 'in Heimdall\'s folder, run pip install ".[up]"'
         raise error_exit("up", f"{', '.join(missing)} not installed: {remedy}", ExitCode.USAGE)
-    file = _checked(model)
+    served = _foreign_registry(tracking_uri, name, model) or _checked(model)
     # Also SIGINT, because shells start background commands with it ignored. With nohup, SIGHUP stays ignored.
     hangup = [] if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else [signal.SIGHUP]
     for number in (signal.SIGINT, signal.SIGTERM, *hangup):
         signal.signal(number, signal.default_int_handler)
     folder = up_state.directory()
     try:
-        with running(folder, file, temporary=temporary, source=servers, say=messages.print) as installation:
-            typer.echo(_guide(installation, folder, file, temporary=temporary))
+        with running(folder, served, temporary=temporary, source=servers, say=messages.print) as installation:
+            typer.echo(_guide(installation, folder, served, temporary=temporary))
             while True:
                 installation.check()
                 time.sleep(_POLL_S)
@@ -102,6 +128,26 @@ def up(*, model: Model = None, temporary: Temporary = False, servers: Servers = 
         raise error_exit("up", error, ExitCode.USAGE) from None
     except (LocalStackError, HeimdallError, OSError) as error:
         raise error_exit("up", error, ExitCode.FAILED) from None
+
+
+def _foreign_registry(tracking_uri: str | None, name: str | None, model: str | None) -> ForeignRegistry | None:
+    """Return the user's own registry if the options name one. It is read now, so that a mistake shows at once."""
+    if tracking_uri is None:
+        if name is not None:
+            raise error_exit("up", "--name needs --tracking-uri", ExitCode.USAGE)
+        return None
+    if model is not None:
+        reason = "--model would change the roll-out in your MLflow: omit it, and use `heimdall model register`"
+        raise error_exit("up", reason, ExitCode.USAGE)
+    name = name or os.environ.get("HEIMDALL_MODEL_NAME") or os.environ.get("MLFLOW_MODEL_NAME") or DEFAULT_NAME
+    registry = ForeignRegistry.at(tracking_uri, name)
+    try:
+        registry.state()
+    except HeimdallError as error:
+        raise error_exit(
+            "up", f"the model {name} of --tracking-uri cannot be served: {error}", ExitCode.USAGE
+        ) from None
+    return registry
 
 
 def _checked(model: str | None) -> Path | None:
@@ -129,13 +175,14 @@ def _checked(model: str | None) -> Path | None:
     return Path(model)
 
 
-def _guide(installation: Installation, folder: Path, model: Path | None, *, temporary: bool) -> str:
+def _guide(installation: Installation, folder: Path, model: Path | ForeignRegistry | None, *, temporary: bool) -> str:
+    kept = "queues and results" if isinstance(model, ForeignRegistry) else "registry, queues and results"
     return _GUIDE.format(
         version=installation.version,
         folder=folder,
         heimdall="heimdall" if shutil.which("heimdall") else shlex.quote(sys.argv[0]),
         recordings="--receivers receivers.csv A.wav B.wav C.wav" if model in (None, BUILTIN) else "RECORDING",
-        keeps="nothing else is kept" if temporary else "registry, queues and results, kept for the next run",
+        keeps="nothing else is kept" if temporary else f"{kept}, kept for the next run",
         exports="\n".join(f"  export {name}={shlex.quote(value)}" for name, value in installation.variables.items()),
         **{name: service.http_url for name, service in installation.services.items()},
     )

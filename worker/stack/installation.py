@@ -27,6 +27,7 @@ from worker.rollout.plan import PREVIOUS_TAG, PRODUCTION, Rollout, VersionRecord
 from worker.rollout.registry.client import Registry
 from worker.stack.broker import rabbitmq
 from worker.stack.errors import AlreadyRunning, LocalStackError
+from worker.stack.foreign_registry import ForeignRegistry, note_on_ignored_registry, wait_for_a_version
 from worker.stack.kept.folder import open_folder, write_private
 from worker.stack.server import Home, Server
 from worker.stack.service import WORKER, ServiceProcess, read_page
@@ -66,7 +67,8 @@ class Installation:
     def variables(self) -> dict[str, str]:
         """The environment variables with which a program connects to this installation."""
         # Without a slash at the end, which is an empty virtual host to clients in some languages.
-        return {name: self.stack.worker_env()[name].removesuffix("/") for name in _SHARED}
+        own = {name: self.stack.worker_env()[name].removesuffix("/") for name in _SHARED}
+        return own | (self.stack.foreign_registry.variables if self.stack.foreign_registry else {})
 
     def check(self) -> None:
         """Restart Redis or RabbitMQ if it has exited, and report changes in the broker's resource alarms.
@@ -104,13 +106,18 @@ class Installation:
 
 @contextmanager
 def running(
-    folder: Path, model: Path | None, *, temporary: bool, source: Source | None, say: Callable[[str], object]
+    folder: Path,
+    model: Path | ForeignRegistry | None,
+    *,
+    temporary: bool,
+    source: Source | None,
+    say: Callable[[str], object],
 ) -> Iterator[Installation]:
     """Run a local installation during the `with` block, and write a state file so that commands can find it.
 
     Args:
         folder: folder for the data, the logs and the state file.
-        model: model to put into production (see `serve_model`).
+        model: model to put into production (see `serve_model`), or the user's registry, to be served as it is.
         temporary: whether to start with empty data and discard it afterwards.
         source: where to get the servers. Defaults to the previous run's source, or else the first available source.
         say: called with progress messages and notices for the user.
@@ -141,18 +148,28 @@ def running(
         broker = exits.enter_context(rabbitmq(home=home("rabbitmq"), source=source, password=password))
         if note := asyncio.run(priority_note(broker.url)):
             say(f"note: {note}; `--servers conda-forge` downloads RabbitMQ 4")
-        stack = Stack(broker, store, data)
-        say("opening the model registry …")
-        with _opened_registry(stack, say) as registry:
-            version = serve_model(registry, model, data, say)
-            paused_by = registry.view().paused
+        stack = Stack(broker, store, data, model if isinstance(model, ForeignRegistry) else None)
+        version, paused_by = _prepare_registry(stack, model, say)
         say("starting the worker, the gateway and the map …")
-        services = _start_services(stack, folder / "logs", ports, exits)
+        services = _start_services(stack, folder / "logs", ports, exits, say)
         installation = Installation(stack, services, _serving_version(services["worker"], version, say), say)
         _write_state(folder, installation)
         if paused_by is not None:
             say(f"note: the workers are paused ({paused_by}); jobs wait until you run `heimdall ctl resume`")
         yield installation
+
+
+def _prepare_registry(
+    stack: Stack, model: Path | ForeignRegistry | None, say: Callable[[str], object]
+) -> tuple[str, str | None]:
+    """Return the production version, and who has paused the workers. Only the installation's own registry changes."""
+    say("opening the model registry …")
+    if isinstance(model, ForeignRegistry):
+        return model.state()
+    if note := note_on_ignored_registry(os.environ, stack.tracking_uri):
+        say(f"note: {note}")
+    with _opened_registry(stack, say) as registry:
+        return serve_model(registry, model, stack.directory, say), registry.view().paused
 
 
 @contextmanager
@@ -227,13 +244,16 @@ def _rollout(registry: Registry) -> Rollout[VersionRecord] | None:
     return None
 
 
-def _start_services(stack: Stack, logs: Path, ports: Mapping[str, int], exits: ExitStack) -> dict[str, ServiceProcess]:
+def _start_services(
+    stack: Stack, logs: Path, ports: Mapping[str, int], exits: ExitStack, say: Callable[[str], object]
+) -> dict[str, ServiceProcess]:
     logs.mkdir(exist_ok=True)
     user = urlsplit(stack.broker.url).username or "guest"
+    foreign = stack.foreign_registry
     env = stack.worker_env() | {
         "HEIMDALL_CONTROL_USERS": user,
         "HEIMDALL_TRUTH_USERS": os.environ.get("HEIMDALL_TRUTH_USERS", user),
-        "HEIMDALL_STATE_DIR": str(stack.directory / "worker"),
+        "HEIMDALL_STATE_DIR": str(stack.directory / (foreign.state_folder if foreign else "worker")),
         "HEIMDALL_PROCESSES": os.environ.get("HEIMDALL_PROCESSES") or str(_processes()),
     }
 
@@ -247,6 +267,8 @@ def _start_services(stack: Stack, logs: Path, ports: Mapping[str, int], exits: E
 
     listen = ("--host", "127.0.0.1", "--port", ServiceProcess.PORT)
     worker = start("worker", *WORKER)
+    if foreign is not None:
+        wait_for_a_version(worker, say)
     worker.wait_ready(path="/health/startup")  # Not "ready": the registry may say that workers are paused.
     gateway = start("gateway", *_HEIMDALL, "gateway", *listen, "--worker-url", worker.http_url)
     live_map = start("map", *_HEIMDALL, "map", *listen)

@@ -15,6 +15,7 @@ from heimdall.model.session import OnnxSession, SessionOptions
 from worker.rollout.registry.client import Registry
 from worker.stack.broker import BrokerServer, rabbitmq
 from worker.stack.errors import LocalStackError, MissingProgram
+from worker.stack.foreign_registry import ForeignRegistry
 from worker.stack.service import WORKER, ServiceProcess
 from worker.stack.store import RedisServer, redis
 
@@ -27,11 +28,13 @@ class Stack:
 
     Attributes:
         directory: private directory (0700) with the registry.
+        foreign_registry: the user's own registry, which takes the place of that one.
     """
 
     broker: BrokerServer
     store: RedisServer
     directory: Path
+    foreign_registry: ForeignRegistry | None = None
 
     @classmethod
     @contextmanager
@@ -60,7 +63,7 @@ class Stack:
             "HEIMDALL_REGISTRY_TIMEOUT_S": "120",  # The registry is a file, but importing MLflow may take this long.
             "HEIMDALL_RELOAD_JITTER_S": "0",  # There are only one or two workers.
             "MLFLOW_DISABLE_TELEMETRY": "true",
-        }
+        } | (self.foreign_registry.variables if self.foreign_registry else {})
 
 
 def contract_file(model: Path) -> Path | None:

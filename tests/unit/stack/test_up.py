@@ -21,6 +21,7 @@ from worker.commands.ctl.registry_changes import Rollouts
 from worker.rollout.registry.client import Registry
 from worker.stack import installation
 from worker.stack.errors import LocalStackError
+from worker.stack.foreign_registry import note_on_ignored_registry
 from worker.stack.stack import Stack, contract_file
 
 VARIABLES = {"HEIMDALL_AMQP_URL": "amqp://guest:guest@127.0.0.1:1", "HEIMDALL_REDIS_URL": "redis://127.0.0.1:2/0"}
@@ -48,6 +49,28 @@ def test_command_without_a_url_uses_the_running_stack(running):
     """The connection error shows that the command took its URL from the state file of `heimdall up`."""
     ran = CliRunner().invoke(app, ["result", "some-job"])
     assert "127.0.0.1:2" in ran.output
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        (["--tracking-uri", "sqlite:///none.db"], "there is no registry"),
+        (["--tracking-uri", "sqlite:///none.db", "--model", "builtin"], "--model would change"),
+        (["--name", "theirs"], "--name needs --tracking-uri"),
+    ],
+)
+def test_mistake_about_the_users_registry_is_refused_before_anything_starts(folder, options, reason):
+    """The servers take long to start."""
+    ran = CliRunner().invoke(app, ["up", *options])
+    assert (ran.exit_code, reason in " ".join(ran.stderr.split())) == (2, True), ran.output
+    assert not (folder / "data").exists()
+
+
+@pytest.mark.parametrize("variable", ["HEIMDALL_MLFLOW_TRACKING_URI", "MLFLOW_TRACKING_URI"])
+def test_registry_in_the_environment_is_not_ignored_silently(variable):
+    """The line that `up` itself has printed gives no note."""
+    assert f'--tracking-uri "${variable}"' in note_on_ignored_registry({variable: "http://theirs"}, "sqlite:///own")
+    assert note_on_ignored_registry({variable: "sqlite:///own"}, "sqlite:///own") is None
 
 
 def test_a_state_file_without_its_process_is_ignored(folder):

@@ -43,10 +43,10 @@ def test_plain_publisher_and_curl_work_with_the_shipped_users(
         builtin = world.registry.register(BUILTIN, alias="production")
         assert reload().items() >= {"ok": True, "detail": f"production {builtin}"}.items()
         unverified = world.registry.register(BUILTIN, alias="production")
-        world.registry._client().delete_model_version_tag("heimdall", unverified, DIGEST_TAG)
+        world.registry._client().set_model_version_tag("heimdall", unverified, DIGEST_TAG, "sha256:0")
         refusal = reload()
         assert not refusal["ok"]
-        assert DIGEST_TAG in refusal["detail"]
+        assert "but the registry records sha256:0" in refusal["detail"]
 
         first.close()
         world.worker(**settings)

@@ -81,9 +81,9 @@ def _failed(report: Report, check: str) -> bool:
 
 
 def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
-    digest = stored_digest(candidate.model) if candidate.version else file_digest(candidate.model)
+    digest, as_stored = file_digest(candidate.model), stored_digest(candidate.model)
     size = candidate.model.stat().st_size
-    report.facts = {"bytes": size, "digest": digest}
+    report.facts = {"bytes": size, "digest": as_stored if candidate.version else digest}
     if candidate.version is not None:
         _check_version(candidate.version, candidate.model, report)
     try:
@@ -99,7 +99,8 @@ def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
     if file.external:
         report.fail("file", external_data(file), "export it as one file")
         return file
-    weights = "weights in external files, which `register` will embed" if candidate.embedded else "weights inside"
+    is_embedded = candidate.embedded or as_stored != digest
+    weights = "weights in external files, which Heimdall will embed" if is_embedded else "weights inside"
     report.ok("file", f"{_megabytes(size)}, opset {file.opset}, IR {file.ir_version}, {weights}")
     return file
 

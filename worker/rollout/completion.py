@@ -104,6 +104,8 @@ class Completer:
         for failure in ended.lines:  # The child reports only failures.
             if "unavailable" in failure:
                 raise Unavailable(failure["unavailable"])
+            if "unloadable" in failure:  # No contract would help.
+                raise ModelRejected(failure["unloadable"])
             remedy = _by_hand(record)
             if record is not None and failure["is_disagreement"]:
                 remedy = f"If that contract fits it, run `{record.register_command('--contract-from', donor.version)}`"

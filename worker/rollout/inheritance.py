@@ -49,7 +49,12 @@ def work(order: Line, tell: Tell) -> None:
     """Write the derived contract into the heir's folder, or else tell why not, and whether that can be overruled."""
     heir = Path(order["heir"])
     try:
-        document = _derive(heir, Path(order["donor"]), is_tested=order["is_tested"])
+        session = OnnxSession(heir / MODEL_NAME, SessionOptions())
+    except ModelRejected as error:
+        tell({"unloadable": error.reason})
+        return
+    try:
+        document = _derive(session, heir, Path(order["donor"]), is_tested=order["is_tested"])
         (heir / CONTRACT_NAME).write_bytes(orjson.dumps(document))
     except ModelRejected as error:
         tell({"rejected": error.reason, "is_disagreement": isinstance(error, _Disagreement)})
@@ -57,9 +62,8 @@ def work(order: Line, tell: Tell) -> None:
         tell({"unavailable": str(error)})
 
 
-def _derive(heir_folder: Path, donor_folder: Path, *, is_tested: bool) -> Document:
+def _derive(session: OnnxSession, heir_folder: Path, donor_folder: Path, *, is_tested: bool) -> Document:
     donor, donor_text = open_model(donor_folder, SessionOptions())
-    session = OnnxSession(heir_folder / MODEL_NAME, SessionOptions())
     donated, own = parse_contract(donor_text), contract_path(heir_folder)
     # The card describes the donor's training, so it is not inherited.
     document: Document = parse_contract(own.read_bytes()) if own else donated | {"golden": [], "card": {}}

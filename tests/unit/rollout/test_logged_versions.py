@@ -137,6 +137,16 @@ async def test_version_that_differs_is_refused_until_its_command_is_run(team, wo
     assert (worker.swapper.refusals, team.aliases()) == ({}, {})
 
 
+@pytest.mark.parametrize(("file", "reason"), [("net.onnx", "cannot load the model"), (WEIGHTS, "cannot be embedded")])
+async def test_file_that_is_cut_short_is_not_blamed_on_the_contract(team, worker, file, reason):
+    """No command could serve it."""
+    team.stage(team.log(retrained()), "Production")
+    damaged = team.files("2") / file
+    damaged.write_bytes(damaged.read_bytes()[:10])
+    refusal = await worker.refusal()
+    assert (reason in refusal, "heimdall model register" in refusal) == (True, False), refusal
+
+
 async def test_canary_that_lacks_only_the_tag_serves_once_that_is_set(team, worker):
     """The tag's value counts, and the refusal leaves no failure mark."""
     team.client.set_registered_model_tag(team.name, INHERIT_TAG, "false")

@@ -11,7 +11,7 @@ from tests.support.metrics import get, page, value
 from tests.support.models import LATITUDE, tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
 from tests.support.waiting import until
-from worker.rollout.plan import CANARY, FAILED_TAG, PAUSED_TAG, PREVIOUS_TAG, SHADOW, WEIGHT_TAG
+from worker.rollout.plan import CANARY, FAILED_TAG, LOADED_TAG, PAUSED_TAG, PREVIOUS_TAG, SHADOW, WEIGHT_TAG
 
 OTHER_LATITUDE = LATITUDE + 1.0
 LOUD, LOUD_DB = 300.0, 5.0
@@ -114,6 +114,7 @@ async def test_worker_pauses_if_the_production_model_fails_and_there_is_no_fallb
 
     Re-enabling the failed version resets its failure count, so it must fail eight more times to be withdrawn.
     """
+    registry.delete_model_version_tag("heimdall", "1", LOADED_TAG)  # Otherwise it would become the previous version.
     faulty = register(own_station, tmp_path, "production", poison_above_db=LOUD_DB)
     losing_its_device = worker_that_on_failure("session._session = None")  # The golden vectors then fail too.
     worker = own_station.worker(argv=losing_its_device, HEIMDALL_REGISTRY_POLL_S="0.5")

@@ -115,8 +115,8 @@ async def _loaded(
 
 
 def _version_remedy(record: VersionRecord, reason: str) -> str:
-    """Return the command that a refusal names, or else the one that examines the version."""
-    named = re.findall(r"`(heimdall model register [^`]+)`", reason)
+    """Return the command that completes a version without a digest, or else the one that examines the version."""
+    named = re.findall(r"`(heimdall model register [^`]+)`", reason) if record.digest is None else []
     return named[-1] if named else f"heimdall model check models:/{record.name}/{record.version}"
 
 

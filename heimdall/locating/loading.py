@@ -39,12 +39,6 @@ def load_model(path: Path, options: SessionOptions, contract_file: Path | None =
     return Model.of(contract, session), text
 
 
-def load_registered(path: Path, options: SessionOptions) -> tuple[Model, bytes]:
-    """Load a registered version's model. A contract beside it was chosen at registration, so it counts as named."""
-    contract_file = path.with_name(CONTRACT_NAME)
-    return load_model(path, options, contract_file if contract_file.is_file() else None)
-
-
 def read_contract(path: Path, session: OnnxSession, file: Path | None = None) -> tuple[ModelContract, bytes]:
     """Return a model file's contract, both parsed and as raw bytes.
 

@@ -1,6 +1,5 @@
 """Convert results into the data that the live map needs for drawing, for a fix's details and for exports."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -8,7 +7,7 @@ import orjson
 
 from heimdall.exports.cot import cot_event
 from heimdall.exports.export import DEFAULT_STALE_S
-from heimdall.map.outlines import Candidate, outline, rings_of
+from heimdall.map.outlines import outline, rings_of
 from heimdall.output.entries import Found
 from heimdall.output.event_data import Located, fix_id, fix_rows, format_motion, largest_ellipse, track_ellipse
 from heimdall.output.rows import filled_cells
@@ -41,7 +40,7 @@ class Drawn:
         return orjson.dumps({"number": number, "session": session, "arrived_s": arrived_s, **self._fields})
 
 
-def drawn_fix(fix: Located, track: TrackPoint | None, candidates: Sequence[Candidate]) -> Drawn:
+def drawn_fix(fix: Located, track: TrackPoint | None) -> Drawn:
     """Prepare a fix, its ellipses, its details and its row of a table, with the latest point of its track."""
     sample = fix.sample if isinstance(fix, SampleResult) else 0
     key = f"{fix.job_id}/{sample}"
@@ -59,11 +58,11 @@ def drawn_fix(fix: Located, track: TrackPoint | None, candidates: Sequence[Candi
         "captured": fix.capture_time,
         "age_ms": fix.age_ms,
         "doubtful": is_doubtful(fix),
-        "rings": rings_of(fix, candidates),
-        "rows": [(label, printable(text)) for label, text in _rows(fix, track, candidates)],
+        "rings": rings_of(fix),
+        "rows": [(label, printable(text)) for label, text in _rows(fix, track)],
         "cells": filled_cells(Found(fix_id(fix), fix)),
         "second": second and {"at": _at(second.position), "ring": outline(second.position, largest_ellipse(second))},
-        "candidates": [{"at": _at(candidate.position)} for candidate in candidates[1:]],
+        "candidates": [{"at": _at(candidate.position)} for candidate in fix.candidates[1:]],
         "track": track and {"at": _at(track), "ring": outline(track, track_ellipse(fix, track))},
     }
     return Drawn(key, cot_event(fix, stale_s=DEFAULT_STALE_S), fields)
@@ -92,12 +91,12 @@ def _at(position: Coordinates | TrackPoint) -> tuple[float, float]:
     return position.latitude, position.longitude
 
 
-def _rows(fix: Located, track: TrackPoint | None, candidates: Sequence[Candidate]) -> list[tuple[str, str]]:
+def _rows(fix: Located, track: TrackPoint | None) -> list[tuple[str, str]]:
     """Return the rows of a fix's details, except for capture time and age, which the browser keeps up to date."""
     motion = f"{format_motion(track)}; {format_ellipse(track_ellipse(fix, track))}" if track else ""
     likely = [
         (f"Candidate {rank}", f"{format_place(fix, candidate.position)}, {format_ellipse(candidate.ellipse)}")
-        for rank, candidate in enumerate(candidates, 1)
+        for rank, candidate in enumerate(fix.candidates, 1)
     ]
     rows = [("Warnings", "; ".join(doubts(fix))), *likely, ("Track", motion), *fix_rows(fix, fix), ("Job", fix_id(fix))]
     return [(label, text) for label, text in rows if text]

@@ -1,12 +1,7 @@
 """The outlines of the ellipses that the live map draws, as GeoJSON geometries."""
 
-from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
-import orjson
-from pydantic import BaseModel, TypeAdapter, ValidationError
-
-from heimdall.amqp.subscriber import RawEvent
 from heimdall.geo.ellipse import ErrorEllipse
 from heimdall.geo.ring import coordinate_decimals
 from heimdall.output.event_data import Located, ellipse_ring
@@ -14,25 +9,7 @@ from heimdall.tracking.track import TrackPoint
 from heimdall.wire.result import Coordinates, Ellipse
 
 
-class Candidate(BaseModel):
-    """One of the likely positions of a doubtful fix, with its own small ellipse."""
-
-    position: Coordinates
-    ellipse: Ellipse
-
-
-_CANDIDATES: Final = TypeAdapter(list[Candidate])
-
-
-def candidates_of(raw: RawEvent) -> list[Candidate]:
-    """Return the likely positions in a valid result event, best first. Most fixes have none."""
-    try:
-        return _CANDIDATES.validate_python(orjson.loads(raw.body)["data"].get("candidates", []), extra="ignore")
-    except ValidationError:
-        return []
-
-
-def rings_of(fix: Located, candidates: Sequence[Candidate]) -> list[dict[str, Any]]:
+def rings_of(fix: Located) -> list[dict[str, Any]]:
     """Return a fix's ellipses, largest first, and then those of its candidates.
 
     Each has a `geometry`, and the properties `kind`, `confidence` and, for a candidate, `rank`. The geometries are the
@@ -49,7 +26,7 @@ def rings_of(fix: Located, candidates: Sequence[Candidate]) -> list[dict[str, An
             "confidence": candidate.ellipse.confidence,
             "geometry": outline(candidate.position, candidate.ellipse),
         }
-        for rank, candidate in enumerate(candidates, 1)
+        for rank, candidate in enumerate(fix.candidates, 1)
     ]
     return ellipses + small
 

@@ -22,7 +22,6 @@ from pydantic import BaseModel
 from heimdall.amqp.subscriber import RawEvent, read_event
 from heimdall.map.drawing import Drawn, drawn_fix, drawn_receivers
 from heimdall.map.entries import Failure, KeptFix, ModelSeen, Named, PlacedReceiver, Session, Undrawn, forget, refresh
-from heimdall.map.outlines import candidates_of
 from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import COMPLETE, CompleteEvent, FailedEvent
 from heimdall.wire.result import ModelReference
@@ -113,7 +112,7 @@ class LiveState:
                 for identity, place in drawn_receivers(event.data).items():
                     self._see_receiver((event.data.publisher, identity), place, arrived_s)
                 track = self._tracks.update(event.data)
-                self._see_fix(drawn_fix(event.data, track, candidates_of(raw)), key, arrived_s)
+                self._see_fix(drawn_fix(event.data, track), key, arrived_s)
 
     def forget(self, now_s: float) -> None:
         """Drop entries that were not updated for `limits.forget_s`."""

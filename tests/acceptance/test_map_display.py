@@ -133,7 +133,8 @@ async def test_each_candidate_has_its_own_ellipse(
     """The likely positions of a doubtful fix are drawn, listed, exported and replayed, also for a compact result."""
     session, places = f"likely-{has_features}", (HERE, THERE)
     small = SMALL | {"semi_major_m": 900.0, "semi_minor_m": 900.0, "confidence": 0.68}
-    candidates = [{"position": {"latitude": north, "longitude": east}, "ellipse": small} for north, east in places]
+    own = {"ellipse": small, "covariance_m2": [[3.5e5, 0.0], [0.0, 3.5e5]]}
+    candidates = [{"position": {"latitude": north, "longitude": east}, **own} for north, east in places]
     result = fix("two", session, flags=["poor_geometry"])
     for rank, (north, east) in enumerate(places if has_features else (), 1):
         ring = [[east - 0.01, north - 0.01], [east + 0.01, north - 0.01], [east + 0.01, north + 0.01]]

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from heimdall.errors import ModelRejected
-from heimdall.locating.loading import check_golden, load_registered
+from heimdall.locating.loading import check_golden
 from heimdall.model.features import FEATURES_VERSION
 from heimdall.model.golden import VERSION_KEY
 from heimdall.model.session import SessionOptions
@@ -15,6 +15,7 @@ from tests.promises.answers import CORPUS, heimdall, succeed
 from tests.promises.features import SAVED, features
 from tests.promises.record import RELEASED
 from tests.support.children import children_in_process  # noqa: F401
+from worker.rollout.loading import open_model
 
 REMEDY = "raise FEATURES_VERSION, then run `python -m tests.promises.features`"
 
@@ -97,6 +98,6 @@ def wrong_shape(contract):
 @pytest.mark.parametrize("change", [of_this_version, moved, scaled(1.5), scaled(0.6), wrong_column_scale, wrong_shape])
 def test_wrong_golden_vector_or_contract_is_rejected(stored_model, change):
     """The relaxed check for older golden vectors still rejects a wrong fix, uncertainty, scale or shape."""
-    model, _ = load_registered(stored_model(change), SessionOptions())
+    model, _ = open_model(stored_model(change).parent, SessionOptions())
     with pytest.raises(ModelRejected, match=r"golden\[0\], output"):
         check_golden(model)

@@ -8,12 +8,13 @@ from typing import Final, Protocol
 
 from heimdall.errors import ModelRejected
 from heimdall.locating.loading import contract_from
+from heimdall.model.contract.overriding import refuse_override
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.child import ChildLimits, run_child
 from worker.errors import Unavailable
 from worker.rollout.manifest import INHERIT_TAG, MANIFEST_TAG, Manifest
 from worker.rollout.plan import RegistryView, VersionRecord, plan_rollout
-from worker.rollout.version_files import contract_path, stored_digest, verify
+from worker.rollout.version_files import OVERRIDDEN_NAME, contract_path, stored_digest, verify
 
 _INHERITANCE: Final = "worker.rollout.inheritance"
 
@@ -61,6 +62,8 @@ class Completer:
                 f"the tag {MANIFEST_TAG} of version {record.version} is damaged: make a new version of its files with "
                 f"`{record.register_command()}`"
             )
+        if (overridden := directory / OVERRIDDEN_NAME).exists():
+            refuse_override(directory / CONTRACT_NAME, overridden.read_bytes())
         if not self._lacks_contract(directory):
             return _manifest_of(directory)
         lack = f"version {record.version} has no {'golden vectors' if contract_path(directory) else 'contract'}"

@@ -16,6 +16,8 @@ from heimdall.errors import ModelRejected
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.plan import VersionRecord
 
+OVERRIDDEN_NAME: Final = "embedded-contract.json"
+"""The embedded contract of a version that has a contract's file too."""
 _RECEIPT: Final = "embedded.v1"
 """File with two words: the digest of `model.onnx`, and that of the files from which it was made."""
 

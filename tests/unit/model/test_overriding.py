@@ -6,11 +6,12 @@ import shutil
 import pytest
 
 from heimdall.errors import ModelRejected
-from heimdall.locating.loading import contract_in, load_registered
+from heimdall.locating.loading import contract_in
 from heimdall.model.contract.document import METADATA_KEY
 from heimdall.model.session import SessionOptions
 from heimdall.solver import BUILTIN
 from worker.commands.model.inputs import candidate
+from worker.rollout.loading import open_model
 from worker.rollout.onnx_file import read_onnx
 
 
@@ -45,4 +46,4 @@ def test_contract_that_is_named_or_registered_is_used(model_with):
     model = model_with(max_batch=3)
     with candidate(str(model), model.with_name("contract.json"), "") as found:
         assert found.contract == model.with_name("contract.json")
-    assert load_registered(model, SessionOptions())[0].contract.max_batch == 3
+    assert open_model(model.parent, SessionOptions())[0].contract.max_batch == 3

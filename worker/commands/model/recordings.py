@@ -16,8 +16,8 @@ from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX
 from heimdall.iq import sample_bytes
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import JobDataset
-from heimdall.model.admission import RATE_TOLERANCE
 from heimdall.model.contract.document import ModelContract
+from heimdall.model.requirements import RATE_TOLERANCE
 from heimdall.omissions import InputReport
 from heimdall.stamps.rows import Given
 from heimdall.steps.prepare import job_of, prepared

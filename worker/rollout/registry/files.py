@@ -9,7 +9,7 @@ from heimdall.errors import ModelRejected
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME
 from worker.rollout.registry.mlflow_library import file_transfer, load_mlflow
 from worker.rollout.registry.sources import check_source, local_path, source_files
-from worker.rollout.version_files import joint_digest, write_receipt
+from worker.rollout.version_files import OVERRIDDEN_NAME, joint_digest, write_receipt
 
 if TYPE_CHECKING:
     from worker.rollout.onnx_file import OnnxFile
@@ -60,12 +60,12 @@ class Downloader:
         self._download(address, self.directory / CONTRACT_NAME)
 
     def extract_contract(self) -> None:
-        """Copy the embedded contract into a file, unless there is one. Its readers then need not open the graph."""
+        """Copy the embedded contract into a file, beside any that the version has. Readers need not open the graph."""
         from heimdall.model.contract.document import METADATA_KEY  # noqa: PLC0415 - imports SciPy
 
         file = self.directory / CONTRACT_NAME
-        if not file.exists() and (embedded := self._structure().metadata.get(METADATA_KEY)):
-            file.write_bytes(embedded.encode())
+        if embedded := self._structure().metadata.get(METADATA_KEY):
+            (file.with_name(OVERRIDDEN_NAME) if file.exists() else file).write_bytes(embedded.encode())
 
     def _structure(self) -> "OnnxFile":
         from worker.rollout.onnx_file import OnnxFile, read_onnx  # noqa: PLC0415 - the service never imports onnx

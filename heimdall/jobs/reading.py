@@ -57,6 +57,9 @@ _receiver_values: Final = attrgetter(
 )
 """Extracts a receiver's fields as a tuple of plain values, which hashes faster than the pydantic model."""
 
+_IQ_KEYS: Final = ("iq_data", "iq_samples")
+_MOST_VALUES: Final = 10_000
+"""Limit on the values of a JSON job besides its IQ. A valid job with the most receivers has about 1,000."""
 Model = TypeVar("Model", SigmfMetadata, JsonJob, Arrivals)
 _ADAPTERS: Final = {model: TypeAdapter[Any](model) for model in (SigmfMetadata, JsonJob, Arrivals)}
 
@@ -111,10 +114,15 @@ def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> JobDataset:
             f"the JSON body has {len(body)} bytes, but the limit is {limit}: publish a SigMF Recording "
             "(application/octet-stream) instead"
         )
+    may_be_bloated = len(body) > 2 * _MOST_VALUES
     if (quick := read_json_iq(body)) is not None and not _has_arrivals(quick.document):
+        if may_be_bloated:
+            _refuse_bloated(quick.document)
         with suppress(JobError):  # It is found again below, where its message can quote the real document.
             return _read_iq_job(quick.document, quick.samples)
     document = _parse_json(body, "the body")
+    if may_be_bloated:
+        _refuse_bloated(document)
     if _has_arrivals(document):
         return read_arrivals_job(_validate(Arrivals, document), body)
     return _read_iq_job(document)
@@ -155,6 +163,17 @@ def _read_iq_job(document: Any, samples: tuple[NDArray[np.complex64], ...] = ())
         cache_enabled=job.cache_enabled,
         transmitter=job.transmitter,
     )
+
+
+def _refuse_bloated(document: Any) -> None:
+    """Refuse a job before validation spends a kilobyte on each of a million faults. The IQ is checked as an array."""
+    values, count = [document], 0
+    while values:
+        if isinstance(value := values.pop(), dict | list):
+            count += len(value)
+            if count > _MOST_VALUES:
+                raise MalformedMetadata(f"the job has over {_MOST_VALUES} values besides its IQ: check its nesting")
+            values += value if isinstance(value, list) else (value[key] for key in value if key not in _IQ_KEYS)
 
 
 def _has_arrivals(document: Any) -> bool:

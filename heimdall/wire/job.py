@@ -149,7 +149,7 @@ class JsonJob(BaseModel):
     iq_data: IqList | None = Field(
         None, description="The samples as [I, Q] pairs, with the shape [N][2] or [receiver][N][2]. Full scale is 1."
     )
-    iq_samples: Annotated[list[IqList], Field(min_length=1)] | None = Field(
+    iq_samples: Annotated[list[IqList], Field(min_length=1, fail_fast=True)] | None = Field(
         None,
         description=f"For a batch job: a list of up to {MAX_SAMPLES_PER_JOB} arrays, each in the form of `iq_data`.",
         json_schema_extra={"maxItems": MAX_SAMPLES_PER_JOB},

@@ -1,6 +1,7 @@
 """Turn pydantic's validation errors into messages for the author of the document."""
 
 import re
+from itertools import accumulate
 from typing import Any, Final
 
 from pydantic import TypeAdapter, ValidationError
@@ -19,6 +20,8 @@ match the input. The error from the alternative with the right length is more us
 """
 _RECURRING_UP_TO: Final = 5
 """Faults that recur in a list are named only while the message has fewer faults than this."""
+_DEEPEST: Final = 16
+"""Levels of a path that are told apart. No schema is deeper, but a key may contain any number of slashes."""
 _TYPE: Final = "_type"
 _PATTERN: Final = "string_pattern_mismatch"
 
@@ -75,13 +78,11 @@ def _of_the_matching_type(details: list[ErrorDetails]) -> list[ErrorDetails]:
 
     For example, if a number or a list is allowed, a list with a bad element is not also told to "be a number".
     """
-    others = [f"{_place(detail['loc'])}/" for detail in details if not detail["type"].endswith(_TYPE)]
-    return [
-        detail
-        for detail in details
-        if not detail["type"].endswith(_TYPE)
-        or not any(other.startswith(f"{_place(detail['loc'])}/") for other in others)
-    ]
+    specific: set[str] = set()
+    for detail in details:
+        if not detail["type"].endswith(_TYPE):
+            specific.update(accumulate(_place(detail["loc"]).split("/", _DEEPEST), "{}/{}".format))
+    return [detail for detail in details if not detail["type"].endswith(_TYPE) or _place(detail["loc"]) not in specific]
 
 
 def _wrong(error: ErrorDetails) -> str:

@@ -30,6 +30,8 @@ _UNLIKE: Final = 0.4
 """Share of the values that must fall into other bins, for I and Q to count as differently distributed."""
 _MUCH_SMALLER: Final = 0.5
 """Ratio of the RMS values below which another reading explains values that seemed to fill the whole range."""
+_RAIL, _CLIPPED = 0.999, 0.05
+"""A signal is clipped if this share of its values lie at full scale. Of uniform values, a thousandth do."""
 _BYTE_RMS: Final = (2.0, 50.0)
 """RMS of a byte that is a sample by itself. Below, it is a sign or empty; a uniform byte has 74."""
 _ALIKE: Final = 1.5
@@ -63,8 +65,9 @@ def _is_suspicious(codes: Codes, datatype: Datatype) -> bool:
 def _other_byte_order(codes: Codes, datatype: Datatype) -> str | None:
     """Swapped bytes spread a signal over the whole range. Only a signed one comes back small with both signs."""
     declared, swapped = _values(codes, datatype), _values(codes, datatype, swapped=True)
-    has_both_signs = _EVEN < (swapped < 0).mean() < 1 - _EVEN
-    if _rms(declared) > _LOUD and _rms(swapped) < _MUCH_SMALLER * _rms(declared) and has_both_signs:
+    if (np.abs(declared) > _RAIL).mean() > _CLIPPED:  # The two rails are small numbers in the other order.
+        return None
+    if _rms(declared) > _LOUD and _rms(swapped) < _MUCH_SMALLER * _rms(declared) and _has_both_signs(swapped):
         return "they have the other byte order"
     return None
 
@@ -91,6 +94,8 @@ def _other_sign(codes: Codes, datatype: Datatype) -> str | None:
     declared = _values(codes, datatype)
     if (np.abs(declared) == np.abs(declared).max()).mean() > _EVEN:  # A clipped signal is at both ends too.
         return None
+    if not _has_both_signs(declared):  # Fewer bits than declared lie at one end.
+        return None
     # A constant envelope near full scale crowds both ends as well, but never in I and Q at once.
     if (np.abs(declared).min(axis=1) > 1 - _EVEN).mean() > 1 - _EVEN and np.hypot(*declared.T).mean() > 1.1:  # noqa: PLR2004
         return f"they seem to be {'signed' if datatype.kind == 'u' else 'unsigned'}"
@@ -103,6 +108,10 @@ _TESTS: Final[tuple[Callable[[Codes, Datatype], str | None], ...]] = (
     _narrower_type,
     _other_sign,
 )
+
+
+def _has_both_signs(values: NDArray[np.float32]) -> bool:
+    return bool(_EVEN < (values < 0).mean() < 1 - _EVEN)
 
 
 def _are_bytes_alike(codes: Codes) -> bool:

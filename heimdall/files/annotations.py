@@ -1,17 +1,19 @@
 """Choose the part of a recording that its annotations mark as the signal."""
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from heimdall.files.alignment import Aligned
 from heimdall.files.notes import NotChosen
-from heimdall.files.recording import SpanS
+from heimdall.files.recording import SHORTEST_MARK, SpanS
 from heimdall.files.sources import Source
 from heimdall.support import option
 from heimdall.support.message import Message
 
+_PART: Final = Message(option.START, " and ", option.DURATION)
+
 
 class MarkedPart(NamedTuple):
-    """A part of a recording in seconds, with a note if other marked parts are left out."""
+    """A part of a recording in seconds, with a note that says so."""
 
     start_s: float
     duration_s: float
@@ -22,11 +24,15 @@ def marked_in(source: Source) -> MarkedPart | None:
     """Return the longest part that annotations mark, or None if they mark nothing or everything.
 
     What lies between two marked parts may be another transmitter, so only parts that overlap or touch are joined.
+    A part that is too short to locate, such as a preamble or a symbol, is lengthened first.
     """
     if not isinstance(source, Aligned) and source.windows:  # A batch job names its parts itself.
         return None
     joined: list[SpanS] = []
-    for start_s, end_s in sorted(source.marked_s):
+    shortest_s = SHORTEST_MARK / source.sample_rate
+    for marked_start_s, marked_end_s in sorted(source.marked_s):
+        start_s = max(min(marked_start_s, source.duration_s - shortest_s), 0)
+        end_s = min(max(marked_end_s, start_s + shortest_s), source.duration_s)
         if joined and start_s <= joined[-1][1]:
             joined[-1] = joined[-1][0], max(joined[-1][1], end_s)
         else:
@@ -34,10 +40,12 @@ def marked_in(source: Source) -> MarkedPart | None:
     if joined in ([], [(0, source.duration_s)]):
         return None
     start_s, end_s = max(joined, key=lambda span_s: span_s[1] - span_s[0])
+    span = f"from {start_s:.6g} to {end_s:.6g} s"
+    if len(joined) == 1:
+        note = Message(f"{source.title}: using the part that its annotations mark, {span}; choose another with ", _PART)
+        return MarkedPart(start_s, end_s - start_s, (note,))
     note = Message(
-        f"{source.title}: its annotations mark {len(joined)} parts. Using the longest, from {start_s:.6g} to "
-        f"{end_s:.6g} s; choose another with ",
-        option.START,
+        f"{source.title}: its annotations mark {len(joined)} parts. Using the longest, {span}; choose another with ",
+        _PART,
     )
-    notes = (NotChosen(note, "annotated parts", len(joined) - 1),) if len(joined) > 1 else ()
-    return MarkedPart(start_s, end_s - start_s, notes)
+    return MarkedPart(start_s, end_s - start_s, (NotChosen(note, "annotated parts", len(joined) - 1),))

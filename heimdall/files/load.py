@@ -212,8 +212,7 @@ def _load(
     sources: Sequence[Source], options: ReadOptions, limit_bytes: int | None, *, may_stream: bool = False
 ) -> Loaded:
     source = _chosen(sources, options)
-    is_chosen = options.window != Window() or options.band_hz
-    marked = None if is_chosen else marked_in(source)
+    marked = marked_in(source) if options.window == Window() else None
     to_stream = replace(options, window=Window(marked.start_s, marked.duration_s)) if marked else options
     if may_stream and (streamed := _streamed(source, to_stream)):
         loaded = replace(streamed, notes=(*streamed.classified_notes, *(marked.notes if marked else ())))

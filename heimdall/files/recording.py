@@ -30,6 +30,8 @@ _SAME_INSTANT_NS: Final = 1000.0
 _SAME_RATE: Final = 1e-5
 """Relative tolerance for two measured sample rates to count as equal."""
 
+SHORTEST_MARK: Final = 1024
+"""Samples from which an annotation can mark a whole signal. A shorter one marks a detail of one, or an event."""
 SpanS = tuple[float, float]
 """A start and an end, in seconds from the beginning of a recording."""
 

@@ -26,6 +26,7 @@ from heimdall.model.propagation import (
     has_altitude,
 )
 from heimdall.receivers.rounding import rounded_positions
+from heimdall.wire.geo import Receiver
 from heimdall.wire.warnings import WARNING_TABLE, Handling, WarningCode, Warnings
 
 _COVERED: Final = frozenset(code for code, row in WARNING_TABLE.items() if row.handling is Handling.COVERED)
@@ -47,6 +48,8 @@ _MOST_DISTANCE_COST: Final = 4.0
 """Largest cost of a second position for being farther away. It stays below the 95 % limit, since the position fits."""
 _FLIGHT_RADII, _USUAL_FLIGHT_M = 0.3, 6000.0
 """Mean and sigma of an unstated height in the air: a share of the network's radius, and at most half an airliner's."""
+_REMOTE: Final = 5.0
+"""Distance, in sizes of the network, from which a receiver that the model has left out cannot be the right one."""
 _MOST_SUSPECTS: Final = 7
 """Number of receivers that are suspected of a fault, by their residuals. Their pairs make 21 hypotheses."""
 _FEWEST_FOR_TWO_FAULTS: Final = UNAMBIGUOUS_RECEIVERS + 2
@@ -83,7 +86,8 @@ def doubt_about(
     # A sky wave's covariance allows for other heights and modes already.
     if evidence.residuals_ns is None or evidence.prior.propagation == "sky":
         return other and Doubt(None, other, bounds)
-    ranges, height_m = _ranges(evidence, fix, warnings)
+    weighed = _weighed(evidence)
+    ranges, height_m = _ranges(evidence, weighed, fix, warnings)
     reach_m = MAX_PRIOR_M if WarningCode.GROUND_WAVE_ASSUMED in warnings else _reach_m(ranges.radius_m)
     trusts_sigmas = _DISTRUSTING.isdisjoint(warnings) and evidence.used == evidence.measured.heard
     own = Hypothesis((evidence.prior.height_m - height_m, evidence.prior.height_sigma_m))
@@ -92,8 +96,9 @@ def doubt_about(
     if other or WarningCode.POOR_GEOMETRY in warnings:
         hypotheses += [farther for each in plain for farther in _farther(each, ranges, reach_m)]
     if not trusts_sigmas:
-        hypotheses += _faults(evidence, own, ranges)
-    return Doubt(Problem(ranges, hypotheses, reach_m), other, [*bounds, *_horizon(evidence, ranges)], trusts_sigmas)
+        hypotheses += _faults(list(compress(evidence.used, weighed)), own, ranges)
+    horizon = _horizon(evidence, tuple(compress(evidence.receivers, weighed)), ranges)
+    return Doubt(Problem(ranges, hypotheses, reach_m), other, [*bounds, *horizon], trusts_sigmas)
 
 
 def may_hang(prior: PathPrior) -> bool:
@@ -101,14 +106,24 @@ def may_hang(prior: PathPrior) -> bool:
     return prior.baseline_m < _ROOM_M and prior.propagation == "ground" and not prior.stated
 
 
-def _ranges(evidence: Evidence, fix: Estimate, warnings: Warnings) -> tuple[Ranges, float]:
+def _weighed(evidence: Evidence) -> list[bool]:
+    """Return which receivers the hypotheses consider. One that is left out and lies far off has a mistyped position."""
+    if evidence.used == evidence.measured.heard:
+        return evidence.used
+    latitudes, longitudes, _ = coordinates_of(receiver.geolocation for receiver in evidence.receivers)
+    away_m = np.hypot(*wgs84_to_enu(*evidence.places[0], latitudes, longitudes))
+    return list(((away_m <= _REMOTE * away_m[evidence.used].max()) & evidence.measured.heard).tolist())
+
+
+def _ranges(evidence: Evidence, weighed: Sequence[bool], fix: Estimate, warnings: Warnings) -> tuple[Ranges, float]:
     """Return the arrivals as seen from the fix, and the fix's height."""
-    prior, receivers, heard = evidence.prior, evidence.heard_by, evidence.measured.heard
+    prior, receivers = evidence.prior, tuple(compress(evidence.receivers, weighed))
     latitudes, longitudes, altitudes_m = coordinates_of(receiver.geolocation for receiver in receivers)
     height_m = evidence.height_m[0] if evidence.height_m else prior.height_m
     # Along the ground, a receiver without an altitude is as high as the transmitter.
     counts = [prior.propagation != "ground" or has_altitude(receiver) for receiver in receivers]
-    residuals_m, sigmas_m = np.compress(heard, [evidence.residuals_ns, evidence.measured.sigma_ns], 1) * METRES_PER_NS
+    measured_ns = np.array([evidence.residuals_ns, evidence.measured.sigma_ns])
+    residuals_m, sigmas_m = measured_ns.compress(weighed, axis=1) * METRES_PER_NS
     if WarningCode.POSITION_ROUNDED in warnings and (rounded := rounded_positions(receivers)):
         sigmas_m = np.hypot(sigmas_m, [rounded.sigmas_m.get(receiver.id, 0.0) for receiver in receivers])
     sites_m = np.column_stack(wgs84_to_enu(*fix[:2], latitudes, longitudes))
@@ -162,11 +177,11 @@ def _other_heights(evidence: Evidence, ranges: Ranges, height_m: float, warnings
         yield Hypothesis((flight_m, flight_m), cost=FAULT_COST)
 
 
-def _faults(evidence: Evidence, own: Hypothesis, ranges: Ranges) -> Iterator[Hypothesis]:
+def _faults(used: Sequence[bool], own: Hypothesis, ranges: Ranges) -> Iterator[Hypothesis]:
     """Yield the hypotheses that blame one receiver, two, or those that the model has left out."""
     count = len(ranges.sigmas_m)
     suspects = np.argsort(-np.abs(ranges.residuals_m / ranges.sigmas_m))[:_MOST_SUSPECTS].tolist()
-    blamed = [tuple(at for at, is_used in enumerate(compress(evidence.used, evidence.measured.heard)) if not is_used)]
+    blamed = [tuple(at for at, is_used in enumerate(used) if not is_used)]
     if count > UNAMBIGUOUS_RECEIVERS:
         blamed += combinations(suspects, 1)
     if count >= _FEWEST_FOR_TWO_FAULTS:
@@ -174,13 +189,12 @@ def _faults(evidence: Evidence, own: Hypothesis, ranges: Ranges) -> Iterator[Hyp
     return (own._replace(without=without) for without in blamed if without)
 
 
-def _horizon(evidence: Evidence, ranges: Ranges) -> Iterator[Bound]:
+def _horizon(evidence: Evidence, receivers: Sequence[Receiver], ranges: Ranges) -> Iterator[Bound]:
     """Yield the circle in which the lowest receiver can see a transmitter of the stated height.
 
     It needs all heights, and a frequency that does not follow the ground. A fix beyond it shows that it does not hold.
     """
-    prior, receivers, frequency_hz = evidence.prior, evidence.heard_by, evidence.job.center_frequency_hz
-    stated = evidence.job.transmitter
+    prior, frequency_hz, stated = evidence.prior, evidence.job.center_frequency_hz, evidence.job.transmitter
     if not (stated and stated.height_m is not None and all(map(has_altitude, receivers))):
         return
     if frequency_hz and frequency_hz <= SHORT_WAVE_HZ[1]:

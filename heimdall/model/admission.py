@@ -17,7 +17,7 @@ from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import ReceiverIdsInput
 from heimdall.model.contract.receivers import Slots
-from heimdall.model.misplaced import swapped_receivers
+from heimdall.model.misplaced import misplaced_receivers
 from heimdall.model.receiver_rows import slot_rows
 from heimdall.model.requirements import frequency_faults, rate_faults, receiver_at, receiver_faults
 from heimdall.support.job_errors import (
@@ -89,7 +89,7 @@ class Admission:
             )
 
     def _required_samples(self, rate: float, receivers: tuple[Receiver, ...] = (), *job: Any) -> int:
-        swapped = swapped_receivers(receivers)
+        swapped = misplaced_receivers(receivers)
         placed = [receiver for at, receiver in enumerate(receivers) if at not in swapped]
         timed = required_samples(self._timing, rate, placed, *job) if self._timing else 0
         return max(timed, self._contract.samples_at(rate))
@@ -139,7 +139,7 @@ class Admission:
 
     def _faults_of_each(self, receivers: tuple[Receiver, ...], *, with_iq: bool) -> Sequence[JobError]:
         lacks = [*receiver_faults(self._contract, [*map(vars, receivers)], with_iq=with_iq)]
-        swapped = swapped_receivers(receivers)  # It is left out later, or the job is refused for it.
+        swapped = misplaced_receivers(receivers)  # It is left out later, or the job is refused for it.
         for index, receiver in enumerate(receivers):
             try:
                 if index not in swapped:

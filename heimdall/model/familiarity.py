@@ -16,10 +16,11 @@ The correlations between signal statistics are reduced by this fraction, because
 """
 _STANDS_OUT: Final = 2.0
 """A receiver stands out if the job is this many times more unfamiliar with it, whichever other one is left out."""
-_FAR_OUTSIDE: Final = 100.0
-"""Multiple of the check's limit above which a model's answer means nothing. That is ten times as many sigmas.
+_FAR_OUTSIDE: Final = 1000.0
+"""Multiple of the check's limit above which a model's answer means nothing.
 
-Unusual signals, which a model may still locate, score a few times the limit. Noise alone scores hundreds of times it.
+With the example models, a signal that starts 5 % late scores up to 200 times the limit, and is located as well as any.
+Noise alone scores over 3,000 times the limit.
 """
 _FEWEST_FOR_OUTLIER: Final = 3
 _DIGITS: Final = 6

@@ -36,7 +36,7 @@ from heimdall.model.measurements import (
     packed_shapes,
     unfamiliarity_in,
 )
-from heimdall.model.misplaced import swapped_receivers
+from heimdall.model.misplaced import misplaced_receivers
 from heimdall.model.receiver_columns import GroupArrivals, ReceiverColumns
 from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows, RowAssigner, dead_channels
 from heimdall.support.job_errors import MalformedIq, NoCommonSignal, NonFiniteIq, ReceiverMismatch
@@ -101,7 +101,7 @@ class FeaturePlan:
         if as_it_is:
             return self._item(capture, {})
         spare = len(capture.receivers) - self._contract.receivers.min_present
-        swapped = swapped_receivers(capture.receivers)
+        swapped = misplaced_receivers(capture.receivers)
         if len(swapped) > max(spare, 0):
             raise ReceiverMismatch("; ".join(f"{capture.receivers[at].id}: {why}" for at, why in swapped.items()))
         if self.uses_arrivals and _is_all_constant(capture.samples):

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, JsonValue
 
+from heimdall.files.recording import SHORTEST_MARK
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import SampleRange
 from heimdall.wire.transmitter import Transmitter
@@ -110,11 +111,13 @@ class MetadataOnDisk(_OnDisk):
         return bands
 
     def signal_spans(self) -> list[tuple[float, float]]:
-        """Return (first sample, end sample) for each annotation that marks a signal, by frequency edges or a label."""
+        """Return (first sample, end sample) for each annotation that can mark a signal."""
         spans = [(start, end) for start, end, _, _ in self.bands_hz()]
         for fields in self._annotations():
             match fields.get("core:label"), fields.get("core:sample_start", 0), fields.get("core:sample_count"):
                 case str(), int(start), int(count) if count > 1:  # Recorders label single samples as events.
+                    spans.append((start, start + count))
+                case _, int(start), int(count) if count >= SHORTEST_MARK:
                     spans.append((start, start + count))
         return sorted(set(spans))
 

@@ -100,3 +100,31 @@ def test_header_of_rtl_tcp_is_not_read_as_samples(tmp_path):
     reading = heimdall.ReadOptions(sample_rate=1e6)
     plain, tcp = (heimdall.load(tmp_path / name, reading).capture.array() for name in ("plain.cu8", "tcp.cu8"))
     np.testing.assert_array_equal(tcp, plain)
+
+
+@pytest.mark.parametrize(("count", "change"), [(4, -1.0), (5, -1.0), (5, 2.0)])
+def test_mistyped_longitude_leaves_the_ellipse_of_the_others(count, change):
+    """A hypothesis that believes a receiver 1,000 km away would span a continent."""
+    sites_m = [(14e3, 1e3), (-9e3, 12e3), (-11e3, -9e3), (6e3, -13e3), (4e3, 14e3)][:count]
+    layout = Layout.of(sites_m, (-3e3, -1e3), ORIGIN)
+    job = layout.arrivals(layout.ground_m()).model_dump()
+    longitude, *rest = job["receivers"][0]["geolocation"]["coordinates"]
+    job["receivers"][0]["geolocation"]["coordinates"] = change * longitude, *rest
+    fix = builtin().request(heimdall.Arrivals.model_validate(job))
+    assert (len(fix.receivers_ignored), layout.covered(fix), fix.ellipse.semi_major_m < 1000) == (1, True, True)
+
+
+@pytest.mark.parametrize("datatype", ["ci16_le", "cu16_le"])
+def test_overdriven_or_12_bit_samples_are_not_taken_for_another_datatype(datatype):
+    """Both crowd the ends of the range, as misread samples do."""
+    scene = simulate(CITY, np.random.default_rng(1))
+    values = np.ascontiguousarray(scene.capture.array().T).view(np.float32) / 0.05
+    codes = (2 * 2**15 * values).clip(-(2**15), 2**15 - 1) if datatype == "ci16_le" else 2048 + 500 * values
+    capture = replace(scene.capture, samples=codes.astype(f"<{datatype[1]}2").tobytes(), datatype=datatype)
+    assert accuracy.covers(heimdall.locate(capture), scene.transmitters[0], 0.999)
+
+
+def test_receiver_beyond_180_degrees_has_no_wrong_sign():
+    """Its mirror image lies in the network, but so does the receiver itself."""
+    layout = Layout.of([(-30e3, 0), (-20e3, 25e3), (25e3, 5e3)], (-9e3, 9e3), (-52.26331, 179.99123))
+    assert layout.covered(builtin().request(layout.arrivals(layout.ground_m())))

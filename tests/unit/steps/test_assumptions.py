@@ -167,7 +167,8 @@ def test_annotated_burst_is_located_instead_of_a_louder_one():
     """`--start` overrides the annotation, and the search of a band reads on beyond it."""
     files = annotated(6000)
     (fix,), ran = locate(*files)
-    assert (error_m(fix, PLACE_M) < 100, warnings(fix), ran.stderr) == (True, {}, "")
+    assert (error_m(fix, PLACE_M) < 100, warnings(fix)) == (True, {})
+    assert "the part that its annotations mark" in " ".join(ran.stderr.split())
     (other,), _ = locate("--start=0.06", *files)
     assert error_m(other, (2000, 6000)) < 100
     assert len(locate("--window-ms=60", *files)[0]) == 2

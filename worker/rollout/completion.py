@@ -8,7 +8,7 @@ from typing import Final, Protocol
 
 from heimdall.errors import ModelRejected
 from heimdall.locating.loading import contract_from
-from heimdall.model.contract.overriding import refuse_override
+from heimdall.model.contract.overriding import describe_override
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.child import ChildLimits, run_child
 from worker.errors import Unavailable
@@ -62,8 +62,12 @@ class Completer:
                 f"the tag {MANIFEST_TAG} of version {record.version} is damaged: make a new version of its files with "
                 f"`{record.register_command()}`"
             )
-        if (overridden := directory / OVERRIDDEN_NAME).exists():
-            refuse_override(directory / CONTRACT_NAME, overridden.read_bytes())
+        overridden = directory / OVERRIDDEN_NAME
+        if overridden.exists() and (found := describe_override(directory / CONTRACT_NAME, overridden.read_bytes())):
+            raise ModelRejected(
+                f"the {CONTRACT_NAME} of version {record.version} differs from its embedded contract: {found}. "
+                f"Name the right one with `{record.register_command('--contract FILE')}`"
+            )
         if not self._lacks_contract(directory):
             return _manifest_of(directory)
         lack = f"version {record.version} has no {'golden vectors' if contract_path(directory) else 'contract'}"

@@ -1,6 +1,9 @@
 """Compare two models' fixes on golden recordings. A model may crash or hang, so do this in a child process."""
 
+import math
 from collections.abc import Iterator
+
+import numpy as np
 
 from heimdall.model.contract.document import Golden
 from heimdall.model.model import Model, golden_recording
@@ -14,10 +17,22 @@ def golden_differences(production: Model, candidate: Model) -> Iterator[Differen
 
     None stands for a recording that the candidate does not locate.
     """
+    for ours, theirs in _golden_fixes(production, candidate):
+        yield difference(ours, theirs) if theirs else None
+
+
+def golden_stretches(production: Model, candidate: Model) -> Iterator[float]:
+    """Yield the largest factor by which the two ellipses differ in any direction, per recording that both locate."""
+    for ours, theirs in _golden_fixes(production, candidate):
+        if theirs:
+            ratios = np.linalg.eigvals(np.linalg.solve(ours[0].covariance_m2, theirs[0].covariance_m2)).real
+            yield math.sqrt(max(ratios.max(), 1 / ratios.min()))
+
+
+def _golden_fixes(production: Model, candidate: Model) -> Iterator[tuple[list[Estimate], list[Estimate]]]:
     for golden in production.contract.golden:
         if golden.tensors is None and (ours := _locate(production, golden)):
-            theirs = _locate(candidate, golden)
-            yield difference(ours, theirs) if theirs else None
+            yield ours, _locate(candidate, golden)
 
 
 def _locate(model: Model, golden: Golden) -> list[Estimate]:

@@ -28,7 +28,7 @@ from heimdall.support.job_errors import JobError
 from worker.child import Line, Tell
 from worker.rollout.checklist import WIDER
 from worker.rollout.contradiction import CONTRADICTION_SIGMAS, Difference, chance_of_offsets
-from worker.rollout.golden_fixes import golden_differences
+from worker.rollout.golden_fixes import golden_differences, golden_stretches
 from worker.rollout.golden_vectors import outputs_for, tolerances
 from worker.rollout.loading import open_model
 from worker.rollout.onnx_file import read_onnx
@@ -79,6 +79,8 @@ def _derive(session: OnnxSession, heir_folder: Path, donor_folder: Path, *, is_t
         _compare_graphs(heir_folder / MODEL_NAME, donor_folder / MODEL_NAME)
         if objection := disagreement(list(golden_differences(donor, heir))):
             raise _Disagreement(objection)
+        if (stretch := geometric_mean(golden_stretches(donor, heir))) > WIDER:
+            raise _Disagreement(f"its ellipses have another shape: they differ {stretch:.2g} times in one direction")
     return document | {"golden": vectors}
 
 

@@ -18,31 +18,33 @@ _MAX_VALUE: Final = 40
 
 
 def refuse_override(beside: Path, embedded: bytes) -> None:
-    """Raise ModelRejected if a contract's file that nobody has named says anything else than the embedded contract.
+    """Raise ModelRejected if a contract's file that nobody has named says anything else than the embedded contract."""
+    if found := describe_override(beside, embedded):
+        raise ModelRejected(
+            f"{printable(str(beside))} differs from the model's embedded contract: {found}. If the file is out of "
+            "date, remove it. To use it, name it, as in `heimdall model register --contract FILE` or "
+            "Locator(model, contract=FILE)"
+        )
+
+
+def describe_override(beside: Path, embedded: bytes) -> str | None:
+    """Say how a contract's file differs from the embedded contract, if it does.
 
     Layout, defaults that are spelt out, and golden vectors make no difference, because they change no fix. Nor does a
     file that is not JSON, which is refused later.
     """
     if not embedded:
-        return
+        return None
     try:
         used = _normalised(beside.read_bytes())
     except orjson.JSONDecodeError:
-        return
+        return None
     try:
         differences = list(_differences(used, _normalised(embedded), ()))
     except orjson.JSONDecodeError:
         differences = ["the embedded one is not valid JSON"]
-    if not differences:
-        return
     more = f", and {len(differences) - _NAMED} more" if len(differences) > _NAMED else ""
-    raise ModelRejected(
-        printable(
-            f"{beside} differs from the model's embedded contract: {'; '.join(differences[:_NAMED])}{more}. If the "
-            "file is out of date, remove it. To use it, name it, as in `heimdall model register --contract FILE` or "
-            "Locator(model, contract=FILE)"
-        )
-    )
+    return printable("; ".join(differences[:_NAMED]) + more) or None
 
 
 def _normalised(text: bytes) -> Any:

@@ -55,6 +55,10 @@ class _FakeWorker:
     def state(self) -> str:
         return "serving"
 
+    def refusals(self) -> dict[str, str]:
+        """Report that no version has been refused."""
+        return {}
+
     def rollbacks(self) -> list[object]:
         """Report that no version has been rolled back."""
         return []

@@ -22,7 +22,7 @@ from worker.rollout.completion import Completer
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.manifest import INHERIT_TAG, MANIFEST_TAG, Manifest
 from worker.rollout.model_cache import ModelCache
-from worker.rollout.plan import WEIGHT_TAG
+from worker.rollout.plan import WEIGHT_TAG, plan_rollout
 from worker.rollout.registry.client import Registry
 from worker.rollout.swap import Swapper
 from worker.rollout.version_source import VersionSource
@@ -271,3 +271,15 @@ async def test_promotion_in_mlflow_ends_the_trial_and_can_be_rolled_back(team, w
 async def run(team, command):
     """Run a command in a thread, because it starts an event loop of its own."""
     return await asyncio.to_thread(heimdall, team, command)
+
+
+@pytest.mark.parametrize("folder", ["", "extra_files"])
+def test_contract_that_was_logged_with_a_version_is_found(team, tmp_path, folder):
+    """It may lie beside a source that names the graph itself, or where `extra_files` puts it."""
+    (tmp_path / "logged" / folder).mkdir(parents=True)
+    (tmp_path / "logged" / folder / "contract.json").write_text(json.dumps(contract(max_batch=3)))
+    graph = shutil.copy(tmp_path / "first.onnx", tmp_path / "logged/model.onnx")
+    version = team.client.create_model_version(team.name, (graph.parent if folder else graph).as_uri()).version
+    team.client.set_registered_model_alias(team.name, "production", version)
+    with team.registry.download(plan_rollout(team.registry.view()).primary) as directory:
+        assert json.loads((directory / "contract.json").read_text())["max_batch"] == 3

@@ -84,7 +84,7 @@ def test_production_alias_selects_the_served_version(registry, model):
 def test_registering_promotes_only_on_request(registry, model):
     """A forgotten alias must not put a version into production."""
     with pytest.raises(TypeError, match="alias"):
-        registry.register(model, alias="production")
+        registry.register(model)
     registry.register(model, alias=None)
     assert registry.view().aliases == {}
 

@@ -390,6 +390,7 @@ class Registry:
         if record.manifest is not None and record.manifest.contract_uri is not None:
             downloader.contract(record.manifest.contract_uri)
         elif record.manifest is not None or record.digest is None:  # A manifest has the digest of the contract's file.
+            downloader.logged_contract(record.source)
             downloader.extract_contract()
 
     def _register(

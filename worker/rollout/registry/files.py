@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from heimdall.errors import ModelRejected
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME
 from worker.rollout.registry.mlflow_library import file_transfer, load_mlflow
-from worker.rollout.registry.sources import check_source, local_path, source_files
+from worker.rollout.registry.sources import check_source, companion_folders, local_path, source_files
 from worker.rollout.version_files import OVERRIDDEN_NAME, joint_digest, write_receipt
 
 if TYPE_CHECKING:
@@ -42,8 +42,8 @@ class Downloader:
         files = source_files(self.client, source, self.tracking_uri)
         if not files:
             raise ModelRejected(
-                f"{self.label} has no files. If `mlflow gc` has deleted them with their run, restore them from a "
-                "backup, or log the model again"
+                f"{self.label} has no files at the top of its source. If they are in a subfolder, register that. If "
+                "`mlflow gc` has deleted them with their run, restore them from a backup, or log the model again"
             )
         graphs = [address for address, name in files.items() if name.endswith(".onnx")]
         if len(graphs) != 1:
@@ -53,6 +53,14 @@ class Downloader:
             self.contract(address)
         if weights:
             self._embed_weights(graphs[0].rpartition("/")[0])
+
+    def logged_contract(self, source: str) -> None:
+        """Download a contract that was logged with a model but not beside its graph, unless the folder has one."""
+        for folder in () if (self.directory / CONTRACT_NAME).exists() else companion_folders(self.client, source):
+            for address, name in source_files(self.client, folder, self.tracking_uri).items():
+                if name == CONTRACT_NAME:
+                    return self.contract(address)
+        return None
 
     def contract(self, address: str) -> None:
         """Download a contract, in place of any that the folder has."""

@@ -6,6 +6,7 @@ with the registry's own server and with object stores, because MLflow would send
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
@@ -46,6 +47,21 @@ def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
             if not source.startswith("runs:") or address in source_files(client, folder, tracking_uri):
                 return {address: name}
     return {}
+
+
+def companion_folders(client: Any, source: str) -> list[str]:
+    """Return the folders in which MLflow puts the further files of a model.
+
+    They are the graph's own folder, that of `log_model(extra_files=…)`, and that of `log_artifact` in the same run.
+    """
+    folder = source.rpartition("/")[0] if source.endswith(".onnx") else source.rstrip("/")
+    model = _logged_model_of(client, folder)
+    if model is None:
+        return [folder, f"{folder}/extra_files"]
+    folders = [model.artifact_location, f"{model.artifact_location}/extra_files"]
+    with suppress(load_mlflow().exceptions.MlflowException):  # There may be no run.
+        folders.append(f"{client.get_run(model.source_run_id).info.artifact_uri}/{model.name}")
+    return folders
 
 
 def local_path(address: str) -> Path | None:

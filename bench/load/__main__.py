@@ -29,13 +29,13 @@ from deploy.local.command import run_command
 from docs import measured
 from docs.measured import PROMISED_MS
 from heimdall.commands.common.messages import silence_amqp
+from heimdall.support.access import TOKEN_VARIABLE
 from worker.amqp.release import priority_note
 from worker.stack.installation import running
 from worker.stack.source import Source
 
 SCENE: Final = Path("examples/scene.sigmf-meta")
 _DEFAULT_RUN: Final = "scene"
-TOKEN_VARIABLE: Final = "HEIMDALL_GATEWAY_TOKEN"  # noqa: S105 - the name of a variable
 
 
 class Run(NamedTuple):
@@ -142,6 +142,7 @@ def _deployment(options: argparse.Namespace) -> Iterator[tuple[str, str | None]]
         tempfile.TemporaryDirectory(prefix="heimdall-load-") as folder,
         running(Path(folder), model, temporary=True, source=options.servers, say=say) as up,
     ):
+        os.environ[TOKEN_VARIABLE] = up.token
         yield up.variables["HEIMDALL_AMQP_URL"], up.services["gateway"].http_url
 
 

@@ -120,7 +120,7 @@ def endure(driver: webdriver.Chrome, amqp_url: str, seconds: float, log: Path) -
     session_s = min(LONGEST_SESSION_S, seconds / 6)
     figures, captures, per_round = Figures(seconds), _captures(), round(seconds * RATE_HZ / ROUNDS)
     with running_map(amqp_url, log, "--port", 0, "--keep", KEEP, "--forget", max(1.0, session_s)) as live_map:
-        driver.get(live_map.url)
+        driver.get(live_map.link)
         until(lambda: results_shown(driver) is not None, LAST_ARRIVE_S)
         for _ in range(ROUNDS):
             asyncio.run(

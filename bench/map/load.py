@@ -84,7 +84,7 @@ def main() -> int:
         browser() as driver,
     ):
         emulate(driver, 1440, 900)
-        driver.get(live_map.url)
+        driver.get(live_map.link)
         if not until(lambda: results_shown(driver) is not None, READY_S):
             print(f"the page does not connect\n{live_map.process.log_tail()}", file=sys.stderr)
             return 1

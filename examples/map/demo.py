@@ -15,20 +15,28 @@ from deploy.local.command import run_command
 from examples.demo import CONDITIONS, ModelKind, register_demo_model, source_of
 from examples.map.sources import RATE_HZ, publish_sources
 from heimdall.simulation.network import NETWORKS
+from heimdall.support.access import TOKEN_VARIABLE, new_token
 from worker.stack import ServiceProcess, Stack
 from worker.stack.process import OwnedProcess
 
 READY_S: Final = 60.0
 USER: Final = "guest"
+_TOKEN: Final = new_token()
+"""One token for all maps of this process, so that an open page outlasts a map's restart."""
 _URL: Final = re.compile(r"^map: (\S+)$", re.MULTILINE)
 
 
 @dataclass(frozen=True)
 class RunningMap:
-    """A running `heimdall map` process, with the URL of its page."""
+    """A running `heimdall map` process, with the link that opens its page."""
 
     process: OwnedProcess
-    url: str
+    link: str
+
+    @property
+    def url(self) -> str:
+        """The page's address without the token."""
+        return self.link.partition("?")[0]
 
 
 @contextmanager
@@ -39,7 +47,7 @@ def running_map(amqp_url: str, log: Path, *arguments: object) -> Iterator[Runnin
         StartFailed: it does not print its URL in time.
     """
     argv = [sys.executable, "-m", "heimdall.cli", "map", "--amqp-url", amqp_url, *map(str, arguments)]
-    process = OwnedProcess("heimdall map", argv, {**os.environ, "PYTHONUNBUFFERED": "1"}, log)
+    process = OwnedProcess("heimdall map", argv, {TOKEN_VARIABLE: _TOKEN, **os.environ, "PYTHONUNBUFFERED": "1"}, log)
     with process.serving(lambda: _URL.search(log.read_text()) is not None, READY_S, "the line `map: URL`"):
         found = _URL.search(log.read_text())
         assert found is not None
@@ -75,7 +83,7 @@ def _serve(network: str, kind: ModelKind, port: int) -> None:
             running_map(stack.broker.url, log, "--port", port) as live_map,
         ):
             about = f"Simulated transmitters, {source_of(kind)}, {RATE_HZ:g} captures per second; Ctrl-C ends."
-            print(f"\n  {live_map.url}\n\n{about}", flush=True)
+            print(f"\n  {live_map.link}\n\n{about}", flush=True)
             asyncio.run(publish_sources(stack.broker.url, NETWORKS[network], CONDITIONS[kind]))
 
 

@@ -96,7 +96,7 @@ async def _while_publishing(amqp_url: str, work: Callable[[], int]) -> int:
 
 
 def _wait_and_take(driver: webdriver.Chrome, live_map: RunningMap, folder: Path) -> int:
-    driver.get(live_map.url)
+    driver.get(live_map.link)
     if not until(lambda: counts(driver)["fixes"] >= FIXES, PATIENCE_S):
         print(f"too few fixes: {counts(driver)}\n{live_map.process.log_tail()}", file=sys.stderr)
         return 1

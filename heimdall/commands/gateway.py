@@ -15,7 +15,8 @@ from heimdall.commands.common.messages import label_library_log, showing_log, st
 from heimdall.commands.common.parameters import option
 from heimdall.errors import CaptureError
 from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayLimits, GatewayOptions
-from heimdall.gateway.tokens import read_tokens
+from heimdall.gateway.tokens import one_token, read_tokens
+from heimdall.support.access import TOKEN_VARIABLE, given_token, new_token
 from heimdall.text.decoding import decode_text
 from heimdall.text.documents import read_bytes
 from heimdall.wire.job import ROUTING_KEY
@@ -33,7 +34,7 @@ Host = Annotated[
     str,
     option(
         "--host HOST",
-        "Address to listen on. Any address other than loopback requires --tokens.",
+        "Address to listen on. With --no-auth, it must be a loopback address.",
         envvar="HEIMDALL_GATEWAY_HOST",
     ),
 ]
@@ -43,7 +44,11 @@ Port = Annotated[
 ]
 TokensFile = Annotated[
     Path | None,
-    option("--tokens FILE", "TOML file with tokens and permissions.", envvar="HEIMDALL_GATEWAY_TOKENS_FILE"),
+    option(
+        "--tokens FILE",
+        f"TOML file with tokens and permissions. Default: the one token in {TOKEN_VARIABLE}, or a new one.",
+        envvar="HEIMDALL_GATEWAY_TOKENS_FILE",
+    ),
 ]
 TokensText = Annotated[str | None, typer.Option(envvar="HEIMDALL_GATEWAY_TOKENS", hidden=True, show_default=False)]
 WorkerUrl = Annotated[
@@ -125,6 +130,7 @@ def gateway(  # noqa: PLR0913 - a command's options
     port: Port = _PORT,
     tokens: TokensFile = None,
     tokens_text: TokensText = None,
+    no_auth: p.NoAuth = False,
     worker_url: WorkerUrl = None,
     cors_origin: Origins = None,
     timeout: Timeout = DEFAULT_TIMEOUT_S,
@@ -145,12 +151,17 @@ def gateway(  # noqa: PLR0913 - a command's options
                 f"the gateway needs packages that are not installed ({error}): pip install '{_EXTRA}'"
             ) from None
         text = _tokens(tokens, tokens_text)
+        if no_auth and text is not None:
+            raise CaptureError("--no-auth contradicts --tokens and HEIMDALL_GATEWAY_TOKENS: omit one of them")
+        made, known = None, None if text is None else read_tokens(text, url)
+        if known is None and not no_auth:
+            known = one_token(given_token() or (made := new_token()), url)
         options = GatewayOptions(
             url=url,
             redis_url=redis,
             routing_key=check_routing_key(routing_key),
             worker_url=_worker_url(worker_url),
-            tokens=None if text is None else read_tokens(text, url),
+            tokens=known,
             origins=tuple(_origin(origin.strip()) for given in cors_origin or () for origin in given.split(",")),
             timeout_s=timeout,
             limits=GatewayLimits(
@@ -160,6 +171,8 @@ def gateway(  # noqa: PLR0913 - a command's options
 
         def ready(address: str) -> None:
             typer.echo(f"gateway: {address}")
+            if made is not None:
+                typer.echo(f"export {TOKEN_VARIABLE}={made}")
 
         run_server(serve(options, host, port, ready))
     raise typer.Exit(ExitCode.DONE)

@@ -16,13 +16,14 @@ from heimdall.commands.common.parameters import URL_HELP, option
 from heimdall.errors import CaptureError
 from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState, MapLimits
+from heimdall.support.access import given_token, new_token
 
 _EXTRA: Final = ".[map]"
 _DEFAULT_PORT: Final = 8080
 _LIMITS: Final = MapLimits()
 
 Url = Annotated[str, option("--amqp-url --url --amqp URL", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
-Host = Annotated[str, option("--host HOST", "Address to listen on. The map has no authentication: see docs/map.md.")]
+Host = Annotated[str, option("--host HOST", "Address to listen on.")]
 Port = Annotated[int, option("--port PORT", "Port to listen on; 0 = any free port.", min=0, max=65535)]
 Keep = Annotated[int, option("--keep N", "Number of fixes to keep per session.", min=1, max=2000)]
 Forget = Annotated[
@@ -60,6 +61,7 @@ def map_command(  # noqa: PLR0913 - a command's options
     tiles: TileUrl = "",
     attribution: Attribution = "",
     allow_host: AllowHost = None,
+    no_auth: p.NoAuth = False,
 ) -> None:
     """Show live results on a map in the browser."""
     messages = stderr()
@@ -68,6 +70,7 @@ def map_command(  # noqa: PLR0913 - a command's options
         check_url(url)
         _check_tiles(tiles)
         names = [_host(name) for name in allow_host or ()]
+        token = None if no_auth else given_token() or new_token()
         _check_extra()
         from heimdall.map.page import Tiles  # noqa: PLC0415 - needs the extra
         from heimdall.map.server import Listen, serve  # noqa: PLC0415
@@ -78,7 +81,7 @@ def map_command(  # noqa: PLR0913 - a command's options
             typer.echo(f"map: {page}")
             messages.print(f"showing results from {feeds.broker}; press Ctrl-C to stop", style="dim", soft_wrap=True)
 
-        run_server(serve(feeds, Listen(host, port, names), Tiles(tiles, attribution), ready))
+        run_server(serve(feeds, Listen(host, port, names, token), Tiles(tiles, attribution), ready))
     raise typer.Exit(ExitCode.DONE)
 
 

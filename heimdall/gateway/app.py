@@ -41,7 +41,7 @@ _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1", "")
 Checking the header blocks requests from malicious web pages. An empty value is safe, because browsers never send one.
 """
 _REFUSALS: Final = {
-    "host": "this host name is not allowed: without tokens, the gateway accepts only localhost, 127.0.0.1 and [::1]",
+    "host": "this host name is not allowed: with --no-auth, the gateway accepts only localhost, 127.0.0.1 and [::1]",
     "origin": (
         "cross-origin requests from this origin are not allowed: start the gateway with --cors-origin to allow it"
     ),

@@ -178,6 +178,7 @@ class _Connection(HttpToolsProtocol):
         self._body = 0  # Bytes of the current request's body.
         self._progress = 0  # Bytes of body received since the time limit began.
         self._in_head = self._refused = False
+        self._closes_after_body = False
         self._deadline: asyncio.TimerHandle | None = None  # None between two requests.
         self._stalled: asyncio.TimerHandle | None = None
         super().connection_made(transport)
@@ -287,6 +288,8 @@ class _Connection(HttpToolsProtocol):
             raise HttpParserError("the gateway is not a proxy")
         if not self.parser.should_upgrade():
             super().on_headers_complete()
+            # Closing with an unread body resets the connection, which loses the response.
+            self._closes_after_body, self.cycle.keep_alive = not self.cycle.keep_alive, True
 
     def on_body(self, body: bytes) -> None:
         super().on_body(body)
@@ -307,7 +310,11 @@ class _Connection(HttpToolsProtocol):
         self._head = 0
         self._stop_clock()
         self.all.mark_busy(self)
-        if self.cycle is not None and self.cycle.response_complete:  # Answered before its body arrived.
+        if self._closes_after_body:
+            self.cycle.keep_alive = False
+        if self.cycle.response_complete:  # Answered before its body arrived.
+            if self._closes_after_body:
+                self.transport.close()
             self.on_response_complete()
 
     def on_response_complete(self) -> None:

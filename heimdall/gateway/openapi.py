@@ -88,9 +88,15 @@ _EXAMPLES: Final = {
             "description": "A transmitter in the centre of Turin. The built-in model of `heimdall up` locates it.",
             "value": {"receivers": _ARRIVALS, "session_id": "example"},
         },
-        "iq": {"summary": "IQ samples", "description": _FORM_ONLY, "value": {"iq_data": _IQ, "sample_rate": 48000}},
+        "iq": {
+            "summary": "IQ samples (form only)",
+            "description": _FORM_ONLY,
+            "value": {"iq_data": _IQ, "sample_rate": 48000},
+        },
     },
-    "JsonBatch": {"iq": {"summary": "IQ samples", "description": _FORM_ONLY, "value": {"iq_samples": [_IQ, _IQ]}}},
+    "JsonBatch": {
+        "iq": {"summary": "IQ samples (form only)", "description": _FORM_ONLY, "value": {"iq_samples": [_IQ, _IQ]}}
+    },
 }
 _TEXTS: Final = {
     400: "The request is not valid",

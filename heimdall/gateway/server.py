@@ -73,4 +73,4 @@ async def serve(options: GatewayOptions, host: str, port: int, on_ready: Callabl
 def _check_exposed(listener: socket.socket, options: GatewayOptions) -> None:
     host = listener.getsockname()[0]
     if options.tokens is None and not ip_address(host).is_loopback:
-        raise CaptureError(f"--host {host}: without tokens, anybody on that network could submit jobs: give --tokens")
+        raise CaptureError(f"--host {host}: with --no-auth, anybody on that network could submit jobs: omit it")

@@ -11,11 +11,10 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError,
 
 from heimdall.amqp.channel import check_url, nodes_of, user_of
 from heimdall.errors import CaptureError
+from heimdall.support.access import MIN_TOKEN
 from heimdall.wire.validation import explain
 
 _SCHEME: Final = b"bearer "
-_MIN_TOKEN: Final = 16
-"""Minimum length of a token, in characters. Shorter tokens could be guessed."""
 
 
 class Role(IntEnum):
@@ -37,7 +36,7 @@ class Caller:
         name: the token's name, used for limits and logs.
         url: the broker's URL, with the token's credentials.
         user: the broker user whose jobs the caller may see, or None with certificate authentication.
-        anonymous: whether the caller has no token, and uses the gateway's own credentials.
+        anonymous: whether the caller has no token of its own, and uses the gateway's own credentials.
     """
 
     name: str
@@ -57,7 +56,7 @@ class _Token(BaseModel):
     role: Annotated[str, Field(pattern="^(read|submit|operate)$")]
     user: Annotated[str, Field(min_length=1)]
     password: str
-    token: Annotated[str, Field(min_length=_MIN_TOKEN, pattern=r"^[!-~]+$")] | None = None
+    token: Annotated[str, Field(min_length=MIN_TOKEN, pattern=r"^[!-~]+$")] | None = None
     sha256: Annotated[str, Field(pattern="^[0-9a-f]{64}$")] | None = None
 
     @model_validator(mode="after")
@@ -112,8 +111,13 @@ def read_tokens(text: str, url: str) -> Tokens:
     return Tokens({token.digest: _caller(name, token, url) for name, token in tokens.items()})
 
 
+def one_token(token: str, url: str) -> Tokens:
+    """Return the tokens of a gateway that has none configured. Whoever has this one may do everything."""
+    return Tokens({_digest(token.encode()): everybody(url)})
+
+
 def everybody(url: str) -> Caller:
-    """Return the anonymous caller for a gateway without authentication.
+    """Return the anonymous caller for a gateway without configured tokens.
 
     This caller has all roles, and uses the gateway's own broker credentials.
     """

@@ -9,6 +9,9 @@ const FRAME_S = 0.1;
 const SPEEDS = [1, 10, 60, 600];
 const TOWN_ZOOM = 11;
 const THEME = "heimdall-map-theme";
+// The cookie has taken over from the link's token, which must not end up in a copied link.
+if (new URLSearchParams(location.search).has("token")) history.replaceState(null, "", location.pathname + location.hash);
+
 const FIRST_SERVER = `heimdall-map-started ${location.pathname}`;
 const INKS = { light: { ink: "#111", paper: "#fff" }, dark: { ink: "#fff", paper: "#26303a" } };
 
@@ -608,8 +611,9 @@ export default {
     },
 
     exportAs(kind) {
-      const fixes = [...this.drawn().values()].flatMap((session) => session.shown()).filter((fix) => this.own.view.contains(fix.at));
-      this.notice = "";
+      const shown = [...this.drawn().values()].flatMap((session) => session.shown());
+      const fixes = shown.filter((fix) => this.own.view.contains(fix.at));
+      this.notice = fixes.length < shown.length ? `Exported the ${fixes.length} of ${shown.length} fixes that are in view` : "";
       if (!fixes.length) this.notice = "No fix is in view";
       else if (kind === "cot") this.$emit("cot", fixes.map((fix) => fix.number));
       else if (kind === "csv") lib.save(lib.asCsv(fixes, this.columns), "heimdall.csv", "text/csv");

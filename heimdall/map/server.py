@@ -16,6 +16,7 @@ from starlette.types import ASGIApp
 from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.connect import as_it_is, connect
 from heimdall.map.feeds import Feeds, receiving
+from heimdall.map.login import READY_PATH, Login, link_to
 from heimdall.map.page import Tiles, serve_page
 from heimdall.options import DEFAULT_TIMEOUT_S
 from heimdall.support.http_server import Guard, UvicornServer, listening, on_end, url_of
@@ -44,11 +45,13 @@ class Listen:
     Attributes:
         port: port to listen on, or 0 for any free port.
         names: allowed host names, in addition to `localhost`, IP addresses and `host`.
+        token: the token that a visitor needs, or None to admit everybody.
     """
 
     host: str
     port: int
     names: Sequence[str]
+    token: str | None
 
 
 async def serve(feeds: Feeds, listen: Listen, tiles: Tiles, on_ready: Callable[[str], None]) -> None:
@@ -69,9 +72,7 @@ async def serve(feeds: Feeds, listen: Listen, tiles: Tiles, on_ready: Callable[[
         await _check_broker(feeds.url)
         serve_page(feeds, tiles)
         web = FastAPI(openapi_url=None)
-        web.add_route(
-            "/health/ready", lambda _: PlainTextResponse(feeds.trouble or "ok", 503 if feeds.trouble else 200)
-        )
+        web.add_route(READY_PATH, lambda _: PlainTextResponse(feeds.trouble or "ok", 503 if feeds.trouble else 200))
         ui.run_with(
             web,
             title="Heimdall: live map",
@@ -84,15 +85,15 @@ async def serve(feeds: Feeds, listen: Listen, tiles: Tiles, on_ready: Callable[[
         )
         server = UvicornServer(config)
         on_end(partial(setattr, server, "should_exit", True))
-        on_ready(url_of(listener))
+        on_ready(link_to(url_of(listener), listen.token))
         async with receiving(feeds):
             await server.serve(sockets=[listener])
 
 
 def guarded(app: ASGIApp, listen: Listen) -> ASGIApp:
-    """Wrap the app to accept only `localhost`, IP addresses and the allowed host names, as it has no authentication."""
+    """Wrap the app to ask for the token, and to accept only `localhost`, IP addresses and the allowed host names."""
     return Guard(
-        app,
+        app if listen.token is None else Login(app, listen.token),
         lambda host: host in ("localhost", listen.host.lower(), *listen.names) or _is_address(host),
         lambda headers: urlsplit(headers["origin"]).hostname in listen.names,  # Behind a proxy that changes the host.
         lambda refused: PlainTextResponse(_REFUSALS[refused], 403),

@@ -25,7 +25,7 @@ from heimdall.errors import PortUnavailable
 BACKLOG: Final = 4096
 """The socket's listen backlog. Pass it to uvicorn too, which sets the backlog again when it starts."""
 _HOST: Final = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::\d{1,5})?")
-_POLICY_VIOLATION: Final = 1008
+POLICY_VIOLATION: Final = 1008
 
 Refused = Literal["host", "origin"]
 
@@ -64,7 +64,7 @@ class Guard:
         """Handle a request or a WebSocket."""
         app = self._app
         if scope["type"] != "lifespan" and (refused := self._check(Headers(scope=scope))):
-            app = WebSocketClose(_POLICY_VIOLATION) if scope["type"] == "websocket" else self._refusal(refused)
+            app = WebSocketClose(POLICY_VIOLATION) if scope["type"] == "websocket" else self._refusal(refused)
         await app(scope, receive, send)
 
     def _check(self, headers: Headers) -> Refused | None:

@@ -24,7 +24,6 @@ from tests.support.station import Station
 from tests.support.up import heimdall_up, terminal
 from tests.support.waiting import until, wait_until
 from worker.rollout.registry.mlflow_library import load_mlflow
-from worker.stack.service import read_page
 
 pytestmark = [
     pytest.mark.slow,
@@ -65,6 +64,21 @@ class Site:
     def urls(self):
         """The addresses of the servers and the services."""
         return json.loads((self.folder / "up/state.json").read_text())["urls"]
+
+    @property
+    def token(self):
+        """The token of the gateway and the map."""
+        return json.loads((self.folder / "up/state.json").read_text())["variables"]["HEIMDALL_GATEWAY_TOKEN"]
+
+    def get(self, url):
+        """Request a page with the token, in the way that its server takes it."""
+        link = {"token": self.token} if url.startswith(self.urls["map"]) else None
+        return httpx.get(url, params=link, headers=self.bearer, timeout=PATIENCE_S, trust_env=False)
+
+    @property
+    def bearer(self):
+        """The header that the gateway needs."""
+        return {"Authorization": f"Bearer {self.token}"}
 
     async def command(self, *words):
         """Run a `heimdall` command, which must succeed, and return its output."""
@@ -115,7 +129,7 @@ class Site:
             self.jobs.append((await client.locate(capture, session_id="caller", **ONE_ATTEMPT)).job_id)
         files = {"metadata": SCENE.read_bytes(), "dataset": SCENE.with_suffix(".sigmf-data").read_bytes()}
         async with httpx.AsyncClient(timeout=PATIENCE_S, trust_env=False) as http:
-            answer = await http.post(f"{self.urls['gateway']}/predict", files=files)
+            answer = await http.post(f"{self.urls['gateway']}/predict", files=files, headers=self.bearer)
         assert answer.status_code == 200, answer.text
         self.jobs.append(answer.json()["job_id"])
 
@@ -137,7 +151,7 @@ class Site:
             assert result.model.name == "heimdall"
         for service, paths in PAGES.items():
             for url in (self.urls[service] + path for path in paths):
-                await until(lambda url=url: read_page(url)[0] == 200, url)
+                await until(lambda url=url: self.get(url).is_success, url)
         await until(lambda: self.metric("heimdall_process_up") == [1, 1], "the metrics of both processes")
         finished = len(self.jobs) - self.before_restart
         await until(lambda: sum(self.metric("heimdall_jobs_total", outcome="result")) >= finished, "the jobs' count")

@@ -147,7 +147,7 @@ def test_requests_with_a_foreign_host_or_origin_are_rejected(shared_map: Running
         with pytest.raises(urllib.error.HTTPError) as refused:
             urllib.request.urlopen(urllib.request.Request(shared_map.url + path, headers=headers), timeout=PATIENCE_S)
         assert refused.value.code == 403
-    with urllib.request.urlopen(shared_map.url, timeout=PATIENCE_S) as answer:
+    with urllib.request.urlopen(shared_map.link, timeout=PATIENCE_S) as answer:
         assert answer.headers["X-Frame-Options"] == "DENY"
 
 

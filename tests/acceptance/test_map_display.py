@@ -360,7 +360,7 @@ async def test_map_works_behind_nginx_under_a_path_prefix(
     with running_nginx(documented_location("docs/map.md", "/map/", shared_map.url), tmp_path) as origin:
         driver.get("about:blank")
         requested(driver)
-        page = loaded(driver, shared_map, f"{origin}/map/?{urlsplit(shared_map.url).query}")
+        page = loaded(driver, shared_map, f"{origin}/map/?{urlsplit(shared_map.link).query}")
         page.show_only("proxied")
         await tell(events, fix("a", "proxied"))
         page.until_shown(fixes=1)

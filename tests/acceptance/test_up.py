@@ -7,6 +7,7 @@ import signal
 import subprocess
 from pathlib import Path
 
+import httpx
 import psutil
 import pytest
 from yarl import URL
@@ -44,6 +45,12 @@ def heimdall(folder, *arguments):
     return subprocess.run(argv, env=terminal(folder), capture_output=True, text=True, check=False)
 
 
+def of_gateway(up, path):
+    """Request a page of the gateway, with the token that `heimdall up` printed."""
+    token = re.search(r"export HEIMDALL_GATEWAY_TOKEN=(\w+)", up.log.read_text())[1]
+    return httpx.get(pages(up)["gateway"] + path, headers={"Authorization": f"Bearer {token}"}, trust_env=False)
+
+
 def pages(up):
     """Return the URLs of the map, gateway and worker that `heimdall up` printed."""
     return dict(re.findall(r"^  (map|gateway|worker) +(\S+)", up.log.read_text(), re.MULTILINE))
@@ -72,7 +79,7 @@ def test_up_command_serves_jobs_stops_cleanly_and_keeps_data_across_restarts(tmp
     with heimdall_up(tmp_path, "--model", str(TORINO_MODEL)) as up:
         located = heimdall(tmp_path, "locate", SCENE, "--job-id", "kept", "--json", "--truth", "45,7.6")
         assert located.returncode == 0, located.stderr
-        wait_until(lambda: json.loads(read_page(f"{pages(up)['gateway']}/model/performance")[1])[0]["truth_count"])
+        wait_until(lambda: of_gateway(up, "/model/performance").json()[0]["truth_count"])
         assert heimdall(tmp_path, "locate", SCENE, "--job-id", "too-short", "--samples", "16").returncode == 1
         second = heimdall(tmp_path, "up")
         assert second.returncode == 2
@@ -93,8 +100,11 @@ def test_up_command_serves_jobs_stops_cleanly_and_keeps_data_across_restarts(tmp
         assert "1 of 1 dead letters" in heimdall(tmp_path, "dead", "list").stdout
         kept = heimdall(tmp_path, "result", "kept", "--json")
         assert json.loads(kept.stdout)["position"] == json.loads(located.stdout)["position"]
-        assert json.loads(located.stdout)["model"]["digest"] in read_page(f"{first_pages['gateway']}/model/info")[1]
-        assert read_page(f"{first_pages['map']}/")[0] == 200
+        assert json.loads(located.stdout)["model"]["digest"] in of_gateway(up, "/model/info").text
+        assert httpx.get(first_pages["map"], trust_env=False).is_success
+        assert read_page(first_pages["map"])[0] == 403  # This drops the query.
+        assert read_page(f"{first_pages['gateway']}/model/info")[0] == 401
+        assert "version" in (tmp_path / "up/logs/worker.previous.log").read_text()
         children = psutil.Process(up.pid).children(recursive=True)
         up.kill()
         wait_until(lambda: not alive(children), "the end of all processes")

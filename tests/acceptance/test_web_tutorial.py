@@ -42,7 +42,8 @@ def test_every_code_block_has_an_expected_output() -> None:
 def test_web_tutorial_runs_as_written(demo: Station, tmp_path_factory: pytest.TempPathFactory) -> None:
     """Each code block prints what the tutorial describes. Only the gateway's port is changed."""
     terminal = Terminal(demo, tmp_path_factory.mktemp("reader"))
-    with running_gateway(demo) as gateway:
+    token = terminal.environment["HEIMDALL_GATEWAY_TOKEN"] = "token-of-the-tutorial"
+    with running_gateway(demo, HEIMDALL_GATEWAY_TOKEN=token) as gateway:
         for block in BLOCKS:
             text = block.text.replace("http://127.0.0.1:8090", gateway.process.http_url)
             code, output = terminal.run(block._replace(text=text), terminal.shows_a_fix)

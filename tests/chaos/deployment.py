@@ -55,7 +55,7 @@ class Deployment:
         for host in self.hosts:
             state = {"HEIMDALL_STATE_DIR": str(host.directory / "state")}
             host.start("worker", [str(_BIN / "heimdall-worker")], self._environment("worker") | state)
-            gateway = ["gateway", "--port", str(_GATEWAY_PORT), "--timeout", f"{TIMEOUT_S:g}"]
+            gateway = ["gateway", "--no-auth", "--port", str(_GATEWAY_PORT), "--timeout", f"{TIMEOUT_S:g}"]
             host.start("gateway", [str(_BIN / "heimdall"), *gateway], self._environment("client"))
             callers = ["-m", "tests.chaos.callers", str(host.directory), f"http://127.0.0.1:{_GATEWAY_PORT}"]
             host.start("callers", [sys.executable, *callers], self._environment("client"))

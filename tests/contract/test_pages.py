@@ -9,6 +9,7 @@ import typer.main
 from deploy.local.matrix import roots
 from heimdall.commands.common.up_state import DIRECTORY_VARIABLE
 from heimdall.commands.gateway import app as gateway
+from heimdall.support.access import TOKEN_VARIABLE
 from heimdall.wire.control import COMMAND
 from tests.contract.examples import PAGES, ROOT
 from worker.config import ENV_PREFIX, Settings
@@ -61,6 +62,7 @@ def test_documented_environment_variables_exist(page: Path) -> None:
     named = set(re.findall(rf"{ENV_PREFIX}[A-Z_]+[A-Z]", page.read_text(encoding="utf-8")))
     removed = {"HEIMDALL_KERNELS"} if page.name == "CHANGELOG.md" else set()
     of_gateway = {str(parameter.envvar) for parameter in typer.main.get_command(gateway).params if parameter.envvar}
+    of_gateway.add(TOKEN_VARIABLE)
     assert named <= {ENV_PREFIX + name.upper() for name in Settings.model_fields} | LOCAL | of_gateway | removed
 
 

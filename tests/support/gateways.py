@@ -42,7 +42,9 @@ class RunningGateway:
 
 @contextmanager
 def running_gateway(station: Station, *options: str, **settings: str) -> Iterator[RunningGateway]:
-    """Run a gateway connected to the test environment's broker and Redis."""
+    """Run a gateway connected to the test environment's broker and Redis. Without any token, it asks for none."""
+    if "--tokens" not in options and not any("TOKEN" in name for name in settings):
+        options = (*options, "--no-auth")
     env = {"HEIMDALL_AMQP_URL": station.amqp_url, "HEIMDALL_REDIS_URL": station.redis_url}
     with ServiceProcess(
         (*GATEWAY, *options), env | settings, port_variable="HEIMDALL_GATEWAY_PORT", name="gateway"

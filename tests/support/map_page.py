@@ -209,6 +209,6 @@ def requested(driver: webdriver.Chrome) -> set[str]:
 
 def loaded(driver: webdriver.Chrome, live_map: RunningMap, url: str | None = None) -> Page:
     """Open the live map in the browser, at its own URL or a proxy's, and wait until it shows its result count."""
-    driver.get(url or live_map.url)
+    driver.get(url or live_map.link)
     assert until(lambda: results_shown(driver) is not None, PATIENCE_S), live_map.process.log_tail()
     return Page(driver, live_map)

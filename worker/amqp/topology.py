@@ -34,6 +34,19 @@ DELIVERY_LIMIT: Final = 100
 The limit is a last resort. The worker itself dead-letters a poison message much earlier.
 """
 
+SET_UNROUTED_POLICY: Final = (
+    "set_policy",
+    "--apply-to=queues",
+    "--priority=1",
+    job.UNROUTED,
+    r"^heimdall\.unrouted$",
+    '{"overflow":"reject-publish"}',
+)
+"""The arguments of `rabbitmqctl` that make the queue of unrouted jobs refuse new ones, instead of dropping old ones.
+
+It takes a policy, because the arguments of a queue that exists cannot change.
+"""
+
 BINDING: Final = "binding"
 """First word of `TopologyStep.what` for a queue binding. Other steps start with `exchange` or `queue`."""
 

@@ -1,7 +1,7 @@
 """`heimdall up`: run servers, a worker, the gateway and the map on this machine.
 
-The exit code is 0 after Ctrl-C, and 1 if a component fails to start or exits. It is 2 if an option or the model is
-invalid, or if `heimdall up` is already running.
+The exit code is 0 after Ctrl-C, and 1 if a component fails to start or exits. It is 2 if an option, the model or the
+folder is invalid, or if `heimdall up` is already running.
 """
 
 import os
@@ -13,6 +13,7 @@ import time
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated, Final
+from urllib.parse import urlsplit
 
 import typer
 
@@ -24,7 +25,8 @@ from heimdall.errors import HeimdallError
 from heimdall.local import Locator
 from heimdall.solver import BUILTIN
 from worker.commands.ctl.options import DEFAULT_NAME, check_name, check_tracking_uri
-from worker.stack.errors import AlreadyRunning, LocalStackError
+from worker.config import Settings
+from worker.stack.errors import AlreadyRunning, ForeignFolder, LocalStackError
 from worker.stack.foreign_registry import ForeignRegistry
 from worker.stack.installation import Installation, running
 from worker.stack.source import Source
@@ -34,10 +36,12 @@ _SERVICES_NEED: Final = ("fastapi", "uvicorn", "nicegui", "mlflow")
 _GUIDE: Final = """\
 Heimdall is running, with version {version} of its model. Ctrl-C stops everything.
 
-  map       {map}
+  map       {map}/?token={token}
   gateway   {gateway}
   worker    {worker}   (/health/ready, /metrics, /model/info)
   folder    {folder}   (logs; {keeps})
+
+Results expire after {life_s} s (HEIMDALL_RESULT_TTL_S).
 
 Your own programs need these environment variables; the `heimdall` commands do not:
 
@@ -90,8 +94,8 @@ app = command_app()
 
 @app.command(
     epilog=(
-        "Everything listens on 127.0.0.1 only. RabbitMQ and Redis get a password; the gateway, the map and the worker "
-        "have no authentication. Other heimdall commands use these servers if you give them no URL. Registry, queues "
+        "Everything listens on 127.0.0.1 only. RabbitMQ and Redis get a password, and the gateway and the map get a "
+        "token. Other heimdall commands use these servers if you give them no URL. Registry, queues "
         f"and results are kept in ~/.local/share/heimdall/up, or in the folder that {up_state.DIRECTORY_VARIABLE} "
         "names. Servers that are missing are downloaded from conda-forge to ~/.cache/heimdall. The worker reads its "
         "usual settings from the environment. It has up to one process per core, unless HEIMDALL_PROCESSES is set."
@@ -124,7 +128,7 @@ def up(
                 time.sleep(_POLL_S)
     except KeyboardInterrupt:
         messages.print("stopped")
-    except AlreadyRunning as error:
+    except (AlreadyRunning, ForeignFolder) as error:
         raise error_exit("up", error, ExitCode.USAGE) from None
     except (LocalStackError, HeimdallError, OSError) as error:
         raise error_exit("up", error, ExitCode.FAILED) from None
@@ -179,10 +183,19 @@ def _guide(installation: Installation, folder: Path, model: Path | ForeignRegist
     kept = "queues and results" if isinstance(model, ForeignRegistry) else "registry, queues and results"
     return _GUIDE.format(
         version=installation.version,
+        token=installation.token,
+        life_s=Settings().result_ttl_s,
         folder=folder,
         heimdall="heimdall" if shutil.which("heimdall") else shlex.quote(sys.argv[0]),
         recordings="--receivers receivers.csv A.wav B.wav C.wav" if model in (None, BUILTIN) else "RECORDING",
         keeps="nothing else is kept" if temporary else f"{kept}, kept for the next run",
-        exports="\n".join(f"  export {name}={shlex.quote(value)}" for name, value in installation.variables.items()),
+        exports="\n".join(_export(name, value) for name, value in installation.variables.items()),
         **{name: service.http_url for name, service in installation.services.items()},
     )
+
+
+def _export(name: str, value: str) -> str:
+    """Return the line that sets a variable. The password of the user's own MLflow must not end up in a log."""
+    if name == "HEIMDALL_MLFLOW_TRACKING_URI" and urlsplit(value).password:
+        return f"  # and {name}, as you gave it with --tracking-uri"
+    return f"  export {name}={shlex.quote(value)}"

@@ -28,3 +28,7 @@ class NotControllable(LocalStackError):
 
 class AlreadyRunning(LocalStackError):
     """Raised when another `heimdall up` is already using the same data folder."""
+
+
+class ForeignFolder(LocalStackError):
+    """The folder for `heimdall up` holds files that are not its own."""

@@ -68,6 +68,7 @@ def wait_for_a_version(worker: ServiceProcess, say: Callable[[str], object]) -> 
         problems = json.loads(page)["problems"] if status == HTTPStatus.SERVICE_UNAVAILABLE else []
         if reason := next((problem.removeprefix(prefix) for problem in problems if problem.startswith(prefix)), None):
             say(f"note: the worker cannot load the production version, and keeps trying: {printable(reason)}")
+            say("note: until `heimdall up` is ready, give other commands its --tracking-uri too")
             return
         time.sleep(_POLL_S)
 

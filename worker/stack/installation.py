@@ -20,19 +20,23 @@ from heimdall.commands.common.up_state import LOCK, STATE
 from heimdall.errors import ModelRejected
 from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
+from heimdall.support.access import TOKEN_VARIABLE
 from worker.amqp.release import priority_note
+from worker.amqp.topology import SET_UNROUTED_POLICY
 from worker.config import Settings
 from worker.processes.count import processes_beside_servers
 from worker.rollout.plan import PREVIOUS_TAG, PRODUCTION, Rollout, VersionRecord, plan_rollout
 from worker.rollout.registry.client import Registry
 from worker.stack.broker import rabbitmq
-from worker.stack.errors import AlreadyRunning, LocalStackError
+from worker.stack.errors import AlreadyRunning, LocalStackError, NotControllable
 from worker.stack.foreign_registry import ForeignRegistry, note_on_ignored_registry, wait_for_a_version
-from worker.stack.kept.folder import open_folder, write_private
+from worker.stack.kept.folder import keep_previous, open_folder, write_private
+from worker.stack.kept.ownership import refuse_foreign
 from worker.stack.server import Home, Server
 from worker.stack.service import WORKER, ServiceProcess, read_page
 from worker.stack.source import Source
 from worker.stack.stack import MODEL_NAME, Stack, contract_file
+from worker.stack.store import URL_VARIABLE as REDIS_VARIABLE
 from worker.stack.store import redis
 
 _HEIMDALL: Final = (sys.executable, "-P", "-m", "heimdall.cli")
@@ -44,6 +48,8 @@ A short wait is needed because other commands take the lock briefly to test whet
 """
 _STAYS_UP_S: Final = 60.0
 """Minimum time between restarts of a server. A server that dies again sooner is not restarted, to avoid a loop."""
+_REDIS_MEMORY: Final = "1gb"
+"""Redis's limit. It holds some 200,000 results, and leaves a laptop room for everything else."""
 _FREE: Final = {"disk": "disk space", "memory": "memory"}
 
 
@@ -54,12 +60,14 @@ class Installation:
     Attributes:
         services: the processes, keyed by `worker`, `gateway` and `map`.
         version: the model version that served at start-up.
+        token: the token of the gateway and the map.
         tell: called with messages for the user.
     """
 
     stack: Stack
     services: Mapping[str, ServiceProcess]
     version: str
+    token: str
     tell: Callable[[str], object]
     _restarted_at: dict[str, float] = field(default_factory=dict)
 
@@ -68,7 +76,11 @@ class Installation:
         """The environment variables with which a program connects to this installation."""
         # Without a slash at the end, which is an empty virtual host to clients in some languages.
         own = {name: self.stack.worker_env()[name].removesuffix("/") for name in _SHARED}
-        return own | (self.stack.foreign_registry.variables if self.stack.foreign_registry else {})
+        return (
+            {TOKEN_VARIABLE: self.token}
+            | own
+            | (self.stack.foreign_registry.variables if self.stack.foreign_registry else {})
+        )
 
     def check(self) -> None:
         """Restart Redis or RabbitMQ if it has exited, and report changes in the broker's resource alarms.
@@ -124,8 +136,10 @@ def running(
 
     Raises:
         AlreadyRunning: another process uses the folder.
+        ForeignFolder: it holds somebody's own files.
         LocalStackError: something did not start.
     """
+    refuse_foreign(folder)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with _locked(folder), ExitStack() as exits:
         data, ports = folder / "data", _last_ports(folder)
@@ -133,26 +147,28 @@ def running(
         if temporary:
             data = folder / "temporary"
             exits.callback(shutil.rmtree, data, ignore_errors=True)
-        password = open_folder(data)
-        if password is None:
-            say(
-                "note: the data folder is from Heimdall 0.3.0, so its servers have no password, and other users of "
-                f"this machine can use them. To start afresh with a password, rename the folder {data}."
-            )
+        password, token, began_without_password = open_folder(data)
 
         def home(name: str) -> Home | None:
-            return None if temporary else Home(data / name, ports.get(name), lambda text: say(f"note: {text}"))
+            if temporary:
+                return None
+            return Home(data / name, ports.get(name), lambda text: say(f"note: {text}"), began_without_password)
 
         say("starting Redis and RabbitMQ …")
-        store = exits.enter_context(redis(home=home("redis"), source=source, password=password))
+        limit = {} if REDIS_VARIABLE in os.environ else {"maxmemory": _REDIS_MEMORY}
+        store = exits.enter_context(redis(limit, home=home("redis"), source=source, password=password))
         broker = exits.enter_context(rabbitmq(home=home("rabbitmq"), source=source, password=password))
+        with suppress(NotControllable):  # A broker that is given by its URL is somebody else's to configure.
+            if began_without_password:
+                broker.set_password(password)
+            broker.ctl(*SET_UNROUTED_POLICY)
         if note := asyncio.run(priority_note(broker.url)):
             say(f"note: {note}; `--servers conda-forge` downloads RabbitMQ 4")
         stack = Stack(broker, store, data, model if isinstance(model, ForeignRegistry) else None)
         version, paused_by = _prepare_registry(stack, model, say)
         say("starting the worker, the gateway and the map …")
-        services = _start_services(stack, folder / "logs", ports, exits, say)
-        installation = Installation(stack, services, _serving_version(services["worker"], version, say), say)
+        services = _start_services(stack, folder / "logs", ports, exits, say, token=token)
+        installation = Installation(stack, services, _serving_version(services["worker"], version, say), token, say)
         _write_state(folder, installation)
         if paused_by is not None:
             say(f"note: the workers are paused ({paused_by}); jobs wait until you run `heimdall ctl resume`")
@@ -244,13 +260,15 @@ def _rollout(registry: Registry) -> Rollout[VersionRecord] | None:
     return None
 
 
-def _start_services(
-    stack: Stack, logs: Path, ports: Mapping[str, int], exits: ExitStack, say: Callable[[str], object]
+def _start_services(  # noqa: PLR0913
+    stack: Stack, logs: Path, ports: Mapping[str, int], exits: ExitStack, say: Callable[[str], object], *, token: str
 ) -> dict[str, ServiceProcess]:
     logs.mkdir(exist_ok=True)
+    logs.chmod(0o700)  # The map's log has its link.
     user = urlsplit(stack.broker.url).username or "guest"
     foreign = stack.foreign_registry
     env = stack.worker_env() | {
+        TOKEN_VARIABLE: token,
         "HEIMDALL_CONTROL_USERS": user,
         "HEIMDALL_TRUTH_USERS": os.environ.get("HEIMDALL_TRUTH_USERS", user),
         "HEIMDALL_STATE_DIR": str(stack.directory / (foreign.state_folder if foreign else "worker")),
@@ -259,7 +277,7 @@ def _start_services(
 
     def start(name: str, *argv: str) -> ServiceProcess:
         log = logs / f"{name}.log"
-        log.unlink(missing_ok=True)
+        keep_previous(log)
         service = ServiceProcess(argv, env, log=log, name=name, port=ports.get(name))
         exits.callback(service.close)
         service.start()
@@ -273,7 +291,7 @@ def _start_services(
     gateway = start("gateway", *_HEIMDALL, "gateway", *listen, "--worker-url", worker.http_url)
     live_map = start("map", *_HEIMDALL, "map", *listen)
     gateway.wait_ready()
-    live_map.wait_ready(path="/")
+    live_map.wait_ready()
     return {"worker": worker, "gateway": gateway, "map": live_map}
 
 
@@ -318,7 +336,9 @@ def _locked(folder: Path) -> Iterator[None]:
 def _describe_other(folder: Path) -> str:
     text = f"`heimdall up` is already running, as process {(folder / LOCK).read_text().strip()}"
     with suppress(OSError, ValueError, LookupError):
-        text += f", with its map at {json.loads((folder / STATE).read_bytes())['urls']['map']}"
+        state = json.loads((folder / STATE).read_bytes())
+        text += f", with its map at {state['urls']['map']}"
+        text += f"/?token={state['variables'][TOKEN_VARIABLE]}"
     return f"{text}; use it, or stop it first"
 
 

@@ -15,6 +15,7 @@ from typing import Self
 
 from worker.stack import conda
 from worker.stack.errors import LocalStackError
+from worker.stack.kept.folder import keep_previous
 from worker.stack.kept.power_cut import remove_empty_logs
 from worker.stack.kept.queues import LOG
 from worker.stack.ports import PortLease
@@ -113,7 +114,7 @@ class RabbitNode(SignalledProcess):
         self._login = f"guest:{config.get('default_pass', 'guest')}"
         self._kept = folder is not None
         self._home = folder or Path(tempfile.mkdtemp(prefix="heimdall-rabbitmq-"))
-        (self._home / LOG).unlink(missing_ok=True)
+        keep_previous(self._home / LOG)
         self._leases = {"amqp": PortLease.take(port)}
         self._leases |= {role: PortLease.take() for role in ("dist", "epmd", "http")}
         self._management = management

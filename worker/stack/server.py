@@ -16,11 +16,13 @@ class Home:
         directory: the data folder. A container uses a volume named after it instead.
         port: preferred port, used if it is free.
         tell: called with notices for the user about the data.
+        began_without_password: whether the data is older than the server's password.
     """
 
     directory: Path
     port: int | None = None
     tell: Callable[[str], object] = print
+    began_without_password: bool = False
 
 
 class Controls:

@@ -109,3 +109,8 @@ WindowMs = Annotated[
 
 
 RedisUrl = Annotated[str, broker("--redis-url --redis URL", "URL of the workers' Redis.", envvar="HEIMDALL_REDIS_URL")]
+
+
+NoAuth = Annotated[
+    bool, option("--no-auth", "Ask for no token. Only behind a proxy that authenticates, on a machine of your own.")
+]

@@ -54,7 +54,8 @@ function groupByFix(features) {
 
 function fixOf({ key, sample, rings, point }, index, plane) {
   const [longitude, latitude] = point.geometry.coordinates;
-  const { job_id, session_id, publisher = null, capture_time = null, model_version, flags = "", warnings = "", x_m, y_m } = point.properties;
+  const { job_id, session_id, publisher = null, model_version, flags = "", warnings = "", x_m, y_m } = point.properties;
+  const capture_time = point.properties.capture_time ?? point.properties.time ?? null;
   const at = [latitude, longitude];
   const isLocal = Number.isFinite(x_m) && Number.isFinite(y_m);
   const rows = [

@@ -2,7 +2,9 @@
 
 from typing import Any
 
+import httpx
 import pytest
+from starlette.responses import PlainTextResponse
 
 from heimdall.map.server import Listen, guarded
 
@@ -21,7 +23,7 @@ async def status_of(kind: str, *headers: tuple[str, str], host: str = "127.0.0.1
         sent.append(message)
 
     raw = [(name.lower().encode(), value.encode()) for name, value in headers]
-    await guarded(app, Listen(host, 0, names))({"type": kind, "headers": raw}, None, send)
+    await guarded(app, Listen(host, 0, names, None))({"type": kind, "headers": raw}, None, send)
     return sent[0].get("status", sent[0]["type"])
 
 
@@ -73,3 +75,12 @@ async def test_cross_origin_websocket_is_rejected(origin: str) -> None:
 async def test_same_origin_websocket_is_accepted(host: str, origin: str) -> None:
     """The origin must match the requested address or, behind a proxy, a configured name."""
     assert await status_of("websocket", ("Host", host), ("Origin", origin), names=("map.lan",)) == "websocket.accept"
+
+
+async def test_link_with_the_token_sets_the_cookie_that_everything_else_needs():
+    """The cookie is not the token, which also opens the gateway. Only the probe is open."""
+    app = guarded(PlainTextResponse("ok"), Listen("127.0.0.1", 0, (), "secret-0123456789"))
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://localhost") as browser:
+        paths = "/", "/?token=wrong", "/?token=ü", "/health/ready", "/?token=secret-0123456789", "/other"
+        assert [(await browser.get(path)).status_code for path in paths] == [403, 403, 403, 200, 200, 200]
+        assert "secret" not in str(dict(browser.cookies))

@@ -11,7 +11,9 @@ import redis as redis_client
 
 from tests.support.waiting import wait_until
 from worker.stack import LocalStackError, StartFailed, broker, conda, rabbit_node, rabbitmq, redis, store
+from worker.stack.errors import ForeignFolder
 from worker.stack.kept.folder import open_folder
+from worker.stack.kept.ownership import refuse_foreign
 from worker.stack.kept.power_cut import remove_empty_logs
 from worker.stack.kept.queues import with_queues
 from worker.stack.server import Home
@@ -28,13 +30,13 @@ def test_a_new_folder_gets_a_password_of_its_own(tmp_path):
     The password is reused on later starts, and only the owner can read it.
     """
     first, second = open_folder(tmp_path / "first"), open_folder(tmp_path / "second")
-    assert len(first) == 32
+    assert (len(first.password), len(first.token), first.began_without_password) == (32, 48, False)
     assert first == open_folder(tmp_path / "first") != second
     assert (tmp_path / "first/format.json").stat().st_mode & 0o077 == 0
 
 
 @pytest.mark.parametrize(
-    ("marker", "message"), [('{"format_version": 3}', "format version 3, from a later release"), ("\0\0", "is damaged")]
+    ("marker", "message"), [('{"format_version": 4}', "format version 4, from a later release"), ("\0\0", "is damaged")]
 )
 def test_folder_with_an_unknown_or_corrupt_format_is_not_modified(tmp_path, marker, message):
     """A data folder of unknown format is left unchanged, since a new password would make its data inaccessible."""
@@ -237,3 +239,28 @@ def test_redis_recovers_from_a_power_cut_and_reports_other_corruption(tmp_path):
         redis(home=Home(tmp_path), source=Source.INSTALLED),
     ):
         pass
+
+
+@pytest.mark.parametrize("name", ["notes.txt", "lock", "data/night.iq", "temporary/night.iq", "data/redis/dump.rdb"])
+def test_folder_with_other_content_is_refused(tmp_path, name):
+    """`heimdall up` would delete or replace such files. A folder of its own may hold others too."""
+    refuse_foreign(tmp_path)
+    (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / name).write_text("mine")
+    with pytest.raises(ForeignFolder, match="has other content"):
+        refuse_foreign(tmp_path)
+    open_folder(tmp_path / "data")
+    refuse_foreign(tmp_path)
+
+
+@needs_rabbitmq
+@pytest.mark.slow
+def test_queues_without_a_password_get_one(tmp_path):
+    """RabbitMQ keeps the password that its data was created with, so it must be changed."""
+    with rabbitmq(home=Home(tmp_path), source=Source.INSTALLED):
+        pass
+    with rabbitmq(home=Home(tmp_path), source=Source.INSTALLED, password="secret") as broker:
+        broker.set_password("secret")
+        broker.ctl("authenticate_user", "guest", "secret")
+        with pytest.raises(LocalStackError):
+            broker.ctl("authenticate_user", "guest", "guest")

@@ -146,7 +146,7 @@ def test_dead_server_is_restarted_once_and_alarms_are_reported(tmp_path):
     """If a restarted server dies again immediately, `up` stops with an error that names it."""
     told, store = [], Mock(running=False)
     broker = Mock(running=True, alarm_changes=Mock(side_effect=[[("disk", True), ("disk", False)], []]))
-    running = installation.Installation(Stack(broker, store, tmp_path), {}, "1", told.append)
+    running = installation.Installation(Stack(broker, store, tmp_path), {}, "1", "token", told.append)
     running.check()
     assert told == [
         "Redis has stopped, and is being restarted",

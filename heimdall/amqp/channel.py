@@ -104,8 +104,10 @@ def check_routing_key(key: object) -> str:
 
 
 def user_of(url: URL) -> str | None:
-    """Return the user name to send as AMQP `user_id`, or None if the URL authenticates by certificate."""
-    return None if url.query.get("auth", "").lower() == "external" else url.user or _DEFAULT_USER
+    """Return the user name to send as AMQP `user_id`, or None if a certificate or an OAuth 2 token names the user."""
+    if url.query.get("auth", "").lower() == "external" or (url.password and not url.user):
+        return None
+    return url.user or _DEFAULT_USER
 
 
 def vhost_of(url: URL) -> str:

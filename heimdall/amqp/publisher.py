@@ -6,6 +6,7 @@ is full, reconnects if necessary, and republishes the job under the same id. A d
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -19,9 +20,10 @@ from heimdall.amqp.channel import JobChannel, LinkLost
 from heimdall.amqp.confirms import OnProgress
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
-from heimdall.errors import BrokerUnreachable, PublishRefused
+from heimdall.errors import BrokerUnreachable, CaptureError, PublishRefused
 from heimdall.options import places
 from heimdall.support.tasks import cancel_all
+from heimdall.wire.job import UNROUTED
 
 logger = logging.getLogger(__name__)
 
@@ -77,6 +79,14 @@ class Sender:
             await asyncio.wait(set(self._tasks), return_when=asyncio.FIRST_COMPLETED)
         if self._failure is not None:
             raise self._failure
+
+    def require_routed(self) -> None:
+        """Raise CaptureError if a confirmed job was seen to reach no job queue."""
+        if math.isfinite(self._connection.routing_check.unserved_at):
+            raise CaptureError(
+                f"no worker serves the routing key {self._connection.routing_key}, so the jobs are in {UNROUTED} and "
+                "get no outcome: correct the key, or start a worker with it, and publish again"
+            )
 
     async def close(self) -> None:
         """Stop retrying the jobs that are still unconfirmed."""

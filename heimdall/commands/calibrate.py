@@ -40,6 +40,7 @@ from heimdall.omissions import InputReport
 from heimdall.receivers.assumptions import Assumptions, clock_sigma_m
 from heimdall.receivers.clock import UNCALIBRATED
 from heimdall.receivers.listed import frame_of, listed
+from heimdall.receivers.replacing import loss_by_replacing
 from heimdall.receivers.table import receivers_table
 from heimdall.stamps.stream import open_arrivals
 from heimdall.support.message import Message, for_command
@@ -197,7 +198,8 @@ def calibrate(  # noqa: PLR0913 - a command's options
         is_incomplete = heard.has_skipped_recordings or UNREADABLE in report.left_out
         if is_incomplete and not force and _is_table(out) and _may_lose_a_clock(heard, fitted, report):
             raise CaptureError(f"a recording was skipped, so the existing {out} is kept: --force replaces it anyway")
-        _write(out, heard.receivers, fitted, are_channels=_are_channels(files or [], reading))
+        table = _table(heard.receivers, fitted, are_channels=_are_channels(files or [], reading))
+        _write(out, table, described.receivers)
     _report(fitted, json=json)
     messages.print(f"written: {out}")
     if is_incomplete:
@@ -369,8 +371,8 @@ def _are_channels(files: Sequence[str], reading: ReadOptions) -> bool:
     return not is_one_scene([Path(file) for file in expanded(files)], reading, may_skip=True)
 
 
-def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, FittedClock], *, are_channels: bool) -> None:
-    """Write the calibrated receiver table. An uncalibrated receiver stays usable only if it seems GNSS-disciplined."""
+def _table(receivers: Sequence[Receiver], fitted: Mapping[str, FittedClock], *, are_channels: bool) -> str:
+    """Return the calibrated receiver table. An uncalibrated receiver stays usable only if it seems GNSS-disciplined."""
     any_gnss = not all(fit.free_running for fit in fitted.values())
     kept, clocks = [], {name: found.clock for name, found in fitted.items() if found.clock}
     for receiver in receivers:
@@ -384,8 +386,15 @@ def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, Fitted
             if are_channels:
                 kept.append(receiver)
                 clocks[receiver.id] = UNCALIBRATED
+    return receivers_table(kept, clocks)
+
+
+def _write(out: Path, table: str, given: Path | None) -> None:
+    """Write the table, unless it would replace something that it lacks. `given` is the table that was read."""
     try:
-        write_whole(out, receivers_table(kept, clocks).encode())
+        if _is_table(out) and (loss := loss_by_replacing(out, table, is_input=bool(given and given.samefile(out)))):
+            raise CaptureError(f"--out {out}: this would overwrite {loss}: choose another name")
+        write_whole(out, table.encode())
     except OSError as error:
         raise CaptureError(f"--out {out}: {error.strerror}") from None
 

@@ -25,6 +25,11 @@ def printable(text: str) -> str:
     return _NEEDS_ESCAPING.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
+def printable_lines(text: str) -> str:
+    """Make text safe to display as `printable` does, but keep its line breaks."""
+    return "\n".join(map(printable, text.split("\n")))
+
+
 def abridged(names: Iterable[str], most: int = 3) -> str:
     """List the first `most` names, and count the others."""
     shown = list(map(printable, names))

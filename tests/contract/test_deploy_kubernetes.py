@@ -371,7 +371,7 @@ def test_rabbitmq_configuration_matches_the_compose_configuration(manifests: tup
         laptop["net_ticktime"] = settings_of(ROOT / "deploy/rabbitmq/cluster.conf", "=")["net_ticktime"]
         # Not in cluster.conf, because RabbitMQ before 4.3 does not know it. A lost node's jobs return after this time.
         assert 0 < int(lines.pop("consumer_disconnected_timeout")) <= 1000 * int(lines["net_ticktime"])
-    assert lines == {name: value for name, value in laptop.items() if name not in {"load_definitions", *ALONE}}
+    assert lines == {name: value for name, value in laptop.items() if name not in ALONE and "definitions." not in name}
 
 
 def test_cluster_configuration_matches_the_single_broker_configuration() -> None:
@@ -404,7 +404,7 @@ def test_queue_renaming_guide_lists_every_affected_file() -> None:
         file: file.read_text(encoding="utf-8") for file in folder.rglob("*.*") if file.suffix not in {".py", ".pyc"}
     }
     naming = {file for file, text in texts.items() if JOBS in text or "(inference|" in text}
-    assert len(naming) == 9
+    assert len(naming) == 8
     named = {str(file.relative_to(folder)).removeprefix("kubernetes/") for file in naming}
     assert {name for name in named if name not in RENAMING} == set()
 

@@ -84,7 +84,7 @@ OPERATED: dict[tuple[str, str], dict[str, Any]] = {
         maxReplicaCount=_COUNT,
         pollingInterval=_COUNT,
         cooldownPeriod=_COUNT,
-        fallback=_object(("failureThreshold", "replicas"), failureThreshold=_COUNT, replicas=_COUNT),
+        fallback=_object(("failureThreshold", "replicas"), failureThreshold=_COUNT, replicas=_COUNT, behavior=_TEXT),
         advanced=_object(horizontalPodAutoscalerConfig=_object(behavior=_ANYTHING)),
         triggers={"type": "array", "minItems": 1, "items": _TRIGGER},
     ),

@@ -136,7 +136,7 @@ def _rabbitmq(files: dict[str, Path], port: int) -> AbstractContextManager[Broke
     settings = settings_of(DEPLOY / "rabbitmq/rabbitmq.conf", "=") | settings_of(DEPLOY / "rabbitmq/tls.conf", "=")
     for listener in ("listeners.tcp", "listeners.ssl.default"):
         del settings[listener]
-    overrides = {"listeners.ssl.1": f"127.0.0.1:{port}", "load_definitions": str(DEFINITIONS)}
+    overrides = {"listeners.ssl.1": f"127.0.0.1:{port}", "definitions.local.path": str(DEFINITIONS)}
     return rabbitmq(management=True, config=_with_certificates(settings, files) | overrides)
 
 

@@ -98,7 +98,8 @@ class DeadLetterSender:
         held = sum(waiting.is_held for waiting in self._waiting)
         acknowledged_bytes = sum(len(waiting.job.body) for waiting in self._waiting if not waiting.is_held)
         for letter in letters:
-            has_slot = held < int(_HELD_SHARE * letter.session.prefetch_in_use)
+            prefetch = letter.session.prefetch_in_use  # It is 0 while draining, when no other job needs the slot.
+            has_slot = not prefetch or held < int(_HELD_SHARE * prefetch)
             letter.is_held = has_slot or acknowledged_bytes + len(letter.job.body) > _MAX_ACKNOWLEDGED_BYTES
             if letter.is_held:
                 held += 1

@@ -89,7 +89,10 @@ def event_publications(answer: Answer) -> list[Publication]:
     # events.
     if answer.delivery.job_id is None or not _should_publish(answer):
         return []
-    return [Publication(events.EXCHANGE, key, body, "application/json") for key, body in event_bodies(answer.outcome)]
+    return [
+        Publication(events.EXCHANGE, key, body, "application/json", persistent=True)
+        for key, body in event_bodies(answer.outcome)
+    ]
 
 
 def event_bodies(outcome: Outcome) -> Iterator[tuple[str, bytes]]:

@@ -164,7 +164,7 @@ class Settler:
             index: answer for index, answer in enumerate(answers) if answer.outcome.fresh and answer.outcome.storable
         }
         entries = [(answer.delivery.job_id or "", answer.outcome.body) for answer in fresh.values()]
-        ttls_s = [self._shares.life_s(answer.identity.publisher) for answer in fresh.values()] if self._shares else []
+        ttls_s = [_life_s(self._shares, answer) for answer in fresh.values()] if self._shares else []
         started = time.perf_counter()
         bodies = await self._outcomes.save(entries, ttls_s)
         self._metrics.stage.labels("store").observe(time.perf_counter() - started)
@@ -311,3 +311,8 @@ def _is_cheap_failure(answer: Answer) -> bool:
 
 def _suspect_ids(deliveries: Iterable[Delivery]) -> list[str]:
     return [delivery.job_id for delivery in deliveries if delivery.job_id and delivery.suspect]
+
+
+def _life_s(shares: Shares, answer: Answer) -> int:
+    is_only_trace = answer.delivery.reply_to is None and not is_dead(answer)
+    return shares.life_s(answer.identity.publisher, is_only_trace=is_only_trace)

@@ -15,6 +15,7 @@ spec:
   fallback: # While RabbitMQ's API does not answer.
     failureThreshold: 3
     replicas: 2
+    behavior: currentReplicasIfHigher # A busy fleet keeps its size.
   advanced:
     horizontalPodAutoscalerConfig:
       behavior:

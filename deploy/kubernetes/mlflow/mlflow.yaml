@@ -78,6 +78,8 @@ spec:
   ingress:
     - from:
         - podSelector:
-            matchLabels: { app.kubernetes.io/part-of: heimdall }
+            matchLabels: { app.kubernetes.io/name: heimdall-worker }
+        - podSelector: # Whoever reaches MLflow can replace the model.
+            matchLabels: { app.kubernetes.io/component: training }
       ports:
         - { port: 5000 }

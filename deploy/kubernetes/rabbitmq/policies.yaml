@@ -13,3 +13,17 @@ spec:
     message-ttl: 3600000
     expires: 3600000
   rabbitmqClusterReference: { name: rabbitmq }
+---
+# A full queue of unrouted jobs refuses new ones, instead of dropping those that it has confirmed.
+apiVersion: rabbitmq.com/v1beta1
+kind: Policy
+metadata:
+  name: heimdall-unrouted
+spec:
+  name: heimdall.unrouted
+  pattern: ^heimdall\.unrouted$
+  applyTo: queues
+  priority: 1
+  definition:
+    overflow: reject-publish
+  rabbitmqClusterReference: { name: rabbitmq }

@@ -11,9 +11,10 @@ from copy import copy
 from typing import TYPE_CHECKING
 
 import typer
-from rich.console import Console
+from rich.console import Console, ConsoleOptions, RenderableType
 from rich.file_proxy import FileProxy
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
+from rich.segment import Segment
 
 if TYPE_CHECKING:
     from heimdall.omissions import InputReport
@@ -59,7 +60,7 @@ def begins_a_file() -> bool:
 
 def _console(*, stderr: bool, soft_wrap: bool) -> Console:
     """Return a console that prints text literally. By default, Rich turns `:x:` in an id or address into an emoji."""
-    return Console(stderr=stderr, soft_wrap=soft_wrap, markup=False, highlight=False, emoji=False)
+    return _EscapingConsole(stderr=stderr, soft_wrap=soft_wrap, markup=False, highlight=False, emoji=False)
 
 
 @contextmanager
@@ -110,6 +111,19 @@ def silence_amqp() -> None:
     """Hide the AMQP library's log of broken connections, which the client handles."""
     for library in ("aio_pika", "aiormq"):
         logging.getLogger(library).addHandler(logging.NullHandler())
+
+
+class _EscapingConsole(Console):
+    """A console that shows control characters as escapes, so that nobody's text can command the terminal."""
+
+    def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterator[Segment]:
+        for segment in super().render(renderable, options):
+            if segment.control or segment.text == "\n" or segment.text.isprintable():
+                yield segment
+            else:
+                from heimdall.wire.text import printable_lines  # noqa: PLC0415 - it loads pydantic
+
+                yield Segment(printable_lines(segment.text), segment.style)
 
 
 class _Messages(logging.Handler):

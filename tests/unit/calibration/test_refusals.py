@@ -150,3 +150,21 @@ def test_existing_table_is_kept_if_a_recording_is_unreadable():
     Path(command[-1]).write_text("{")
     assert (run(*command).exit_code, Path("clocks.csv").read_text()) == (2, good)
     assert (run(*command, "--force").exit_code, Path("clocks.csv").read_text() == good) == (2, False)
+
+
+@pytest.mark.parametrize(
+    ("out", "text", "loss"),
+    [
+        ("rx.csv", "{table}off,50.2,8.7,0\n", "the rows of off"),
+        ("rx.csv", "name,lat,lon,alt,note\n{rows}", "the columns note"),
+        ("notes.txt", "mine", "no CSV table of receivers"),
+    ],
+)
+def test_output_never_replaces_what_it_lacks(out, text, loss):
+    """It does replace its earlier output."""
+    write_references(4)
+    assert [run(*COMMAND, AT, "--out=clocks.csv").exit_code for _ in range(2)] == [0, 0]
+    table = Path("rx.csv").read_text()
+    Path(out).write_text(text := text.format(table=table, rows=table.partition("\n")[2]))
+    ran = run(*COMMAND, AT, f"--out={out}")
+    assert (ran.exit_code, loss in " ".join(ran.stderr.split()), Path(out).read_text()) == (2, True, text)

@@ -61,6 +61,14 @@ async def test_results_of_a_publisher_within_its_quota_get_the_full_ttl(shares):
     assert shares.admits("alice", 10_000_000)
 
 
+async def test_outcome_that_is_its_jobs_only_trace_keeps_its_full_life(shares, memory):
+    """One that is also sent as a reply does not."""
+    await shares.fill(stored("eve", 200))
+    memory["used_memory"] = int(0.65 * MAX_MEMORY)
+    await shares.maintain()
+    assert shares.life_s("eve") < shares.life_s("eve", is_only_trace=True) == LIFE_S
+
+
 async def test_exceeding_the_quota_shortens_lifetimes_then_rejects_large_results(shares, memory):
     """A publisher that exceeds its quota gets shorter result lifetimes, and then its large results are rejected.
 

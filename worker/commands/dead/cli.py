@@ -202,6 +202,9 @@ def _write(where: str, body: bytes) -> None:
         typer.echo(body, nl=False)
         return
     try:
-        write_whole(Path(where), body)
+        file = Path(where)
+        if file.is_file() and file.stat().st_size and file.read_bytes() != body:  # Nothing marks an earlier output.
+            raise error_exit("dead", f"--body {where}: the file exists: choose another name", ExitCode.USAGE)
+        write_whole(file, body)
     except OSError as error:
         raise error_exit("dead", f"{where}: {error.strerror}", ExitCode.USAGE) from None

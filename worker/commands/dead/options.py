@@ -55,7 +55,7 @@ RoutingKey = Annotated[
     option("--routing-key KEY", "Routing key to publish with. Default: the job's original key, or `localize`."),
 ]
 Yes = Annotated[bool, option("--yes -y", "Do not ask for confirmation.")]
-Body = Annotated[str | None, option("--body FILE", "Write the job's body to FILE. Use - for standard output.")]
+Body = Annotated[str | None, option("--body FILE", "Write the job's body to a new FILE. Use - for standard output.")]
 TimeLimit = Annotated[float, option("--timeout SECONDS", "CPU time limit for the job, in seconds.", min=1.0)]
 TryVersion = Annotated[
     str | None,

@@ -1,6 +1,7 @@
 """Check the limits and policies that a broker's provider may have chosen."""
 
 import asyncio
+import shlex
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
@@ -8,11 +9,12 @@ from typing import Any, Final
 from heimdall.amqp.connect import is_lost
 from heimdall.doctor.finding import Finding, Findings, Part
 from heimdall.errors import reason_of
+from heimdall.wire.job import UNROUTED
 from worker.amqp.connect import STEP_TIMEOUT_S, connect_to_any
 from worker.amqp.prefetch import RAISE_CONSUMER_LIMIT, consumer_limit_in, tiers, too_few_consumers
 from worker.amqp.size_limit import SizeLimit
 from worker.amqp.stream import StreamConnection
-from worker.amqp.topology import DEAD
+from worker.amqp.topology import DEAD, SET_UNROUTED_POLICY
 from worker.config import Settings
 from worker.errors import Unavailable
 
@@ -25,6 +27,10 @@ _DELETING: Final = {
     "expires": ("the queue and its letters are deleted after {:g} s without use", 1000),
 }
 """The keys of a policy that delete letters. Each has its effect, and the divisor that gives that text's unit."""
+_DELETING_JOBS: Final = {
+    "message-ttl": "jobs that have waited for {:g} s leave the queue unanswered",
+    "expires": "the queue and its jobs are deleted after {:g} s without a consumer, as during a pause",
+}
 
 
 async def examine_limits(url: str, settings: Settings) -> Findings:
@@ -50,6 +56,21 @@ def judge_policy(dead_queue: Mapping[str, Any]) -> Iterator[Finding]:
         if (value := policy.get(key, -1)) >= 0:  # A delivery limit of -1 means none.
             cure = f"give {DEAD} a policy of higher priority without {key}"
             yield _BROKER.note(what, f"it sets {key}, so {effect.format(value / divisor)}", cure)
+
+
+def judge_job_policy(queue: Mapping[str, Any]) -> Iterator[Finding]:
+    """Yield a finding for each setting that loses confirmed jobs, given the management API's record of their queue."""
+    policy, name = queue.get("effective_policy_definition") or {}, queue["name"]
+    what, drops = f"policy of {name}", "when the queue is full, it confirms new jobs and drops older ones"
+    if name == UNROUTED and policy.get("overflow") != "reject-publish":
+        command = shlex.join(["rabbitmqctl", f"--vhost={queue['vhost']}", *SET_UNROUTED_POLICY])
+        yield _BROKER.note(what, drops, f"run {command}")
+    elif policy.get("overflow") == "drop-head":
+        yield _BROKER.wrong(what, f"it sets overflow to drop-head, so {drops}", "set overflow to reject-publish")
+    for key, effect in _DELETING_JOBS.items():
+        if key in policy:
+            cure = f"give {name} a policy of higher priority without {key}"
+            yield _BROKER.note(what, f"it sets {key}, so {effect.format(policy[key] / 1000)}", cure)
 
 
 async def _on_own_connection(what: str, url: str, check: Callable[[StreamConnection], Awaitable[Finding]]) -> Finding:

@@ -12,7 +12,7 @@ from heimdall.wire.job import UNROUTED
 from heimdall.wire.urls import parse_url, split_urls
 from worker.amqp import management
 from worker.amqp.topology import DEAD
-from worker.commands.doctor.limits import judge_policy
+from worker.commands.doctor.limits import judge_job_policy, judge_policy
 
 _BROKER: Final = Part("RabbitMQ")
 _ALL: Final = "members of the queues"
@@ -28,7 +28,7 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
     """Check the replication of each queue that jobs pass through.
 
     Yields:
-        One finding per queue, and notes on a policy that refuses dead letters and on nodes slow to notice a peer.
+        One finding per queue, and notes on policies that lose jobs or dead letters and on nodes slow to notice a peer.
         Without `management_url` nothing is checked, and a cluster gets a note saying so.
     """
     urls = split_urls(amqp_url)
@@ -50,7 +50,7 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
                     yield _BROKER.skipped(f"members of {name}", "the queue does not exist")
                 else:
                     yield judge_members(queue, max(len(nodes), len(urls)))
-                    for finding in judge_policy(queue) if name == DEAD else ():
+                    for finding in (judge_policy if name == DEAD else judge_job_policy)(queue):
                         yield finding
             if slow := judge_tick_time(nodes):
                 yield slow

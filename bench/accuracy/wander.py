@@ -26,7 +26,8 @@ from heimdall.evaluation.scoring import Scores
 from heimdall.geo.paths import travel_time_s
 from heimdall.wire.time import NANOSECONDS
 
-PLACES: Final = np.array([(45.45, 7.60), (44.75, 8.20), (44.80, 7.05)])
+PLACES: Final = np.array([(45.45013, 7.60027), (44.75031, 8.20019), (44.80007, 7.05023)])
+"""Round coordinates would be taken for rounded ones, and widen the ellipses."""
 ALTITUDE_M: Final = 0.1
 """The receivers stand at sea level. Exactly 0 would be taken for a placeholder, and cause a warning."""
 HEIGHT_M: Final = 9000.0

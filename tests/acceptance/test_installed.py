@@ -118,10 +118,10 @@ def test_the_demo_needs_no_server(run, folder):
 
 
 def test_user_folders_named_like_heimdall_packages_stay_importable(run, folder):
-    """Folders without `__init__.py` are merged with the installed packages. The worker's command is installed too."""
+    """No installed package hides a folder without `__init__.py`. The worker's command is installed too."""
     (folder / "schemas").mkdir()
     (folder / "schemas/users.py").write_text("MINE = 'my users'\n")
-    (folder / "main.py").write_text("import heimdall_worker, schemas.result, schemas.users; print(schemas.users.MINE)")
+    (folder / "main.py").write_text("import heimdall_worker, schemas.users; print(schemas.users.MINE)")
     assert run("python", "main.py") == "my users\n"
 
 

@@ -10,7 +10,7 @@ from heimdall.client import HeimdallClient
 from heimdall.errors import LocalizationError
 from heimdall.local import Locator
 from heimdall.solver import BUILTIN
-from heimdall.wire.problems import Problem
+from heimdall.wire.problems import QUIET_CHANNEL, Problem
 from tests.support.captures import simulated, windows
 from tests.support.networks import Layout
 from tests.support.station import command
@@ -52,7 +52,7 @@ def captures():
     ("model", "last"),
     [
         pytest.param(BUILTIN, ["no_common_signal", None], id="builtin"),
-        pytest.param(EXAMPLES / "torino.onnx", [None, "needs_iq"], id="learnt"),
+        pytest.param(EXAMPLES / "torino.onnx", ["out_of_distribution", "needs_iq"], id="learnt"),
         pytest.param(
             EXAMPLES / "torino-timing.onnx", ["no_common_signal", "needs_iq"], id="timing", marks=pytest.mark.slow
         ),
@@ -61,7 +61,7 @@ def captures():
 async def test_local_and_queued_jobs_give_identical_results_and_errors(shared_station, jobs, model, last):
     """A job gives the same result or error locally as through a worker, apart from the fields in `MAY_DIFFER`.
 
-    The worker dead-letters every failed job unless its error is `no_common_signal`.
+    The worker dead-letters every failed job unless its channel is quiet.
     """
     shared_station.registry.register(model, alias="production")
     await command(jobs, command="reload")
@@ -80,7 +80,7 @@ async def test_local_and_queued_jobs_give_identical_results_and_errors(shared_st
             ended.append((queued.reason or queued.code) if isinstance(queued, Problem) else None)
             assert comparable(local.model_dump()) == comparable(queued.model_dump()), number
     assert ended == [None] * 4 + ["non_finite_iq", "too_few_samples", *last]
-    dead = {f"{model.stem}-{number}" for number, end in enumerate(ended) if end not in {None, "no_common_signal"}}
+    dead = {f"{model.stem}-{number}" for number, end in enumerate(ended) if end not in {None, *QUIET_CHANNEL}}
     await jobs.locate(b"x", job_id=f"last-{model.stem}")
     await jobs.until(lambda: jobs.dead and jobs.dead[-1].headers["heimdall-job-id"].startswith("last-"))
     assert {letter.headers["heimdall-job-id"] for letter in jobs.dead[:-1]} == dead

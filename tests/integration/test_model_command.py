@@ -568,7 +568,7 @@ def test_worker_extra_installs_the_dependencies_of_model_commands() -> None:
             )
         )
 
-    assert packages("worker") >= {"onnx", "onnxruntime", "shapely"}
+    assert packages("worker") >= {"onnx", "onnxruntime"}
 
 
 @pytest.mark.parametrize(

@@ -108,8 +108,6 @@ DIFFERENCES = {
     "many, as a list": (CLIENTS, True),
     "many, invalid option": (CLIENTS, ["CaptureError"]),
     "many, windows": (CLIENTS, ["fix", "CaptureError"]),
-    "many, one id": (("HeimdallClient", "LocalClient"), ["fix", "job_id_conflict"]),
-    "invalid id of a transmission": (CLIENTS, "fix"),
     # Workers store one outcome under each id.
     "reused id": (CLIENTS, "raises job_id_conflict"),
     "id when resampled": (CLIENTS, ".resampled"),

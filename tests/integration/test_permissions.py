@@ -210,7 +210,7 @@ def test_policy_limits_the_size_of_an_unread_client_queue(logins: dict[str, pika
     client.queue_declare(queue, durable=True, arguments={"x-max-length-bytes": 10**12})
     client.queue_bind(queue, "heimdall.events", "#")
     worker.confirm_delivery()
-    (policy,) = json.loads(DEFINITIONS.read_text(encoding="utf-8"))["policies"]
+    policy, _ = json.loads(DEFINITIONS.read_text(encoding="utf-8"))["policies"]
     limit = policy["definition"]["max-length-bytes"]
     for _ in range(limit // size + 3):
         worker.basic_publish("heimdall.events", "localization.complete", bytes(size))

@@ -76,6 +76,7 @@ def test_worker_gives_the_answers_of_the_last_release(corpus, amqp_url, redis_ur
     """A current worker can serve an old release's model, and can return outcomes stored by that release."""
     with redis.Redis.from_url(redis_url) as store:
         for job_id, outcome in recorded("outcomes.json").items():
+            outcome["model"]["name"] = "released"  # A worker returns no other model's result.
             store.set(RESULT_KEY.format(job_id), json.dumps(outcome))
     env = {
         "HEIMDALL_AMQP_URL": amqp_url,

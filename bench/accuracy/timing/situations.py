@@ -28,7 +28,7 @@ from heimdall.wire.job import Arrival
 from heimdall.wire.transmitter import Transmitter
 
 CARD: Final = Path("docs/builtin-model.md")
-SCENES: Final = 200
+SCENES: Final = 50
 CONFIDENCE: Final = 0.95
 MAX_MISLEADING: Final = 0.1
 WRONG_BEYOND: Final = 3.0

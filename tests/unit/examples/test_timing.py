@@ -8,11 +8,11 @@ import numpy as np
 import onnx
 import pytest
 
+from bench.accuracy.timing import efficiency
 from bench.accuracy.timing.bound import rms_bandwidth_hz
 from bench.accuracy.timing.faults import FAULTS, clocks
 from bench.accuracy.timing.locating import load, locate
 from examples.demo import MODELS
-from examples.timing import efficiency
 from examples.timing.model_file import contract
 from heimdall.geo.wgs84 import geodesic_distance_m
 from heimdall.jobs.reading import read_sigmf

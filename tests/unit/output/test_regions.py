@@ -36,9 +36,9 @@ def located(at, sites, sigmas_ns, **options):
 
 @pytest.mark.slow
 def test_region_covers_a_transmitter_far_outside_a_three_receiver_network():
-    """Far outside the network, the drawn region contains the transmitter much more often than the ellipse does."""
-    _, ellipse, page = coverage(Situation(receivers=3, outside=(3, 6), duration_s=0.2), 60, seed=7)
-    assert (ellipse < 0.7, page >= 0.88) == (True, True)
+    """Far outside the network, a region is drawn, which contains the transmitter as the widened ellipse does."""
+    drawn, ellipse, page = coverage(Situation(receivers=3, outside=(3, 6), duration_s=0.2), 60, seed=7)
+    assert (drawn > 0.3, ellipse >= 0.88, page >= 0.88) == (True, True, True)
 
 
 @pytest.mark.parametrize("east", [9.0, 179.9], ids=["Europe", "antimeridian"])

@@ -78,11 +78,9 @@ def test_column_that_is_never_set_prevents_no_fix(clock):
 def test_mixed_placeholders_prevent_no_output(clock, output):
     """Placeholders in any order, also between real dates, lose no transmission in any format."""
     rng = random.Random(f"{clock} {output}")
-    for column in ("time", "source", "height_cm") if output == "--json" else ("time",):
+    for column in ("time", "source") if output == "--json" else ("time",):
         cells = [*UNSET_CELLS, "2026-03-04T12:00:00Z", "2026-03-04T12:00:09Z"]
         rng.shuffle(cells)
-        if column == "height_cm":  # A small number is a real height.
-            cells = [cell for cell in cells if cell not in {"0", "-1"}]
         printed = locate(column, cells, clock, output).stdout
         if output == "--cot":  # Its events are named after their sources.
             assert printed.count("<point ") >= len(cells), cells

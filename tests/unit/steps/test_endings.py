@@ -71,14 +71,15 @@ def test_full_disk_on_standard_output_gives_a_clean_error():
     "line",
     [
         f"{STAMPS} stamps.csv --map kept.html",
-        "calibrate --receivers receivers.csv --arrivals same.csv --at 52.02,5.04 --out kept.html",
+        "calibrate --receivers receivers.csv --arrivals same.csv --at 52.02,5.04 --out kept.csv",
     ],
 )
 @pytest.mark.slow
 def test_failed_write_keeps_the_existing_output_file(line):
     """The old file survives a full disk, which is simulated with a file size limit."""
     Path("same.csv").write_text(table(stamps(10**18 + index * 1_000_000_007) for index in range(9)))
-    Path("kept.html").write_text("earlier")
+    kept = Path(line.split()[-1])
+    kept.write_text("earlier")
     before = set(Path().iterdir())
     ran = subprocess.run(
         [sys.executable, "-B", *HEIMDALL[1:], *line.split()],
@@ -87,8 +88,8 @@ def test_failed_write_keeps_the_existing_output_file(line):
         text=True,
         check=False,
     )
-    assert (ran.returncode, "kept.html: File too large" in ran.stderr) == (2, True), ran.stderr
-    assert (Path("kept.html").read_text(), set(Path().iterdir())) == ("earlier", before)
+    assert (ran.returncode, f"{kept}: File too large" in ran.stderr) == (2, True), ran.stderr
+    assert (kept.read_text(), set(Path().iterdir())) == ("earlier", before)
 
 
 def test_replacing_a_file_preserves_symlinks_and_permissions():

@@ -121,17 +121,23 @@ def test_the_frequency_and_the_date_reach_the_result(locate, text):
     [
         ("700", "", 700),
         ("{row}00", "", None),
-        ("FL350", "", None),
         ("700", "--height 2km", 2000),
-        ("700", "--propagation ground", None),
     ],
 )
 def test_altitude_column_is_used_only_if_it_gives_one_unambiguous_height(locate, source, cell, options, height_m):
-    """An inconsistent or unreadable `altitude` column is ignored, so tables that worked in 0.3.0 still work."""
+    """A column `altitude` that differs between the rows of a transmission is not the transmitter's."""
     rows = (f"t,{name},{at},{cell.format(row=row)}\n" for row, (name, at) in enumerate(stamps(123).items(), 1))
     (fix,), stderr = locate(f"{HEADER},altitude\n{''.join(rows)}", f"{options} --height-sigma 1m", source=source)
     assert fix["path"]["height_m"] == (None if height_m is None else pytest.approx(height_m, abs=5))
     assert ("the column altitude is ignored" in stderr) == (height_m != 700)
+
+
+@pytest.mark.parametrize(("cell", "options"), [("FL350", ""), ("700", "--propagation ground")])
+def test_altitude_that_cannot_be_used_is_refused(locate, cell, options):
+    """Dropping it would put an aircraft on the ground."""
+    rows = (f"t,{name},{at},{cell}\n" for name, at in stamps(123).items())
+    (error,), _ = locate(f"{HEADER},altitude\n{''.join(rows)}", f"{options} --height-sigma 1m")
+    assert (error["reason"], "line 2" in error["detail"]) == ("faulty_row", True)
 
 
 @pytest.mark.parametrize(("limit", "longest"), [(track._MOST_TRACKS, 2), (1000, 1)])

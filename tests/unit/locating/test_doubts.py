@@ -128,3 +128,14 @@ def test_receiver_beyond_180_degrees_has_no_wrong_sign():
     """Its mirror image lies in the network, but so does the receiver itself."""
     layout = Layout.of([(-30e3, 0), (-20e3, 25e3), (25e3, 5e3)], (-9e3, 9e3), (-52.26331, 179.99123))
     assert layout.covered(builtin().request(layout.arrivals(layout.ground_m())))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_transmitter_that_is_equally_far_from_all_receivers_is_located(seed):
+    """Its signal has no delay either, but it does not repeat."""
+    noise = np.random.default_rng(seed).standard_normal((5, 40_000), np.float32).view(np.complex64)
+    layout = Layout.of([(9e3, 0), (0, 9e3), (-9e3, 0), (0, -9e3)], (0, 0), ORIGIN)
+    receivers = layout.capture(layout.ground_m()).receivers
+    capture = heimdall.Capture(samples=0.05 * noise[0] + 0.01 * noise[1:], sample_rate=50e3, receivers=receivers)
+    fix = builtin().request(capture)
+    assert layout.error_m(fix) < fix.ellipse.semi_major_m < 1000

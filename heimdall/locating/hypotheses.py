@@ -111,7 +111,8 @@ def _weighed(evidence: Evidence) -> list[bool]:
     if evidence.used == evidence.measured.heard:
         return evidence.used
     latitudes, longitudes, _ = coordinates_of(receiver.geolocation for receiver in evidence.receivers)
-    away_m = np.hypot(*wgs84_to_enu(*evidence.places[0], latitudes, longitudes))
+    latitude, longitude = evidence.places[0]
+    away_m = np.hypot(*wgs84_to_enu(latitude, longitude, latitudes, longitudes))
     return list(((away_m <= _REMOTE * away_m[evidence.used].max()) & evidence.measured.heard).tolist())
 
 

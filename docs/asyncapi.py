@@ -15,7 +15,7 @@ from heimdall.wire.job import (
     SIGMF_CONTENT_TYPE,
     UNROUTED,
 )
-from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY
+from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY, TOO_LARGE
 from worker.config import Settings
 
 Document = dict[str, Any]
@@ -120,6 +120,7 @@ def _channels() -> Document:
         },
         "dead": _exchange(DEAD, "direct", DEAD_ROUTING_KEY, ["deadLetter"], "Jobs that failed, for a person to read."),
         "deadLetters": _queue(DEAD, ["deadLetter"], "Failed jobs. By default, a full queue drops the oldest."),
+        "tooLarge": _queue(TOO_LARGE, ["deadLetter"], "Failed jobs that exceed a limit or a quota; key too_large."),
         "unrouted": _queue(UNROUTED, ["jobSigmf", "jobJson"], "Jobs whose routing key no deployment serves."),
     }
 

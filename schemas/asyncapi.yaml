@@ -147,6 +147,21 @@ channels:
           exclusive: false
           autoDelete: false
         bindingVersion: 0.3.0
+  tooLarge:
+    address: heimdall.dead.too_large
+    description: Failed jobs that exceed a limit or a quota; key too_large.
+    messages:
+      deadLetter:
+        $ref: '#/components/messages/deadLetter'
+    bindings:
+      amqp:
+        is: queue
+        queue:
+          name: heimdall.dead.too_large
+          durable: true
+          exclusive: false
+          autoDelete: false
+        bindingVersion: 0.3.0
   unrouted:
     address: heimdall.unrouted
     description: Jobs whose routing key no deployment serves.

@@ -160,7 +160,7 @@ tests:
     input_series:
       - series: 'rabbitmq_detailed_queue_messages{queue="heimdall.dead"}'
         values: 3x60
-      - series: 'rabbitmq_detailed_queue_messages_bytes{queue="heimdall.dead"}'
+      - series: 'rabbitmq_detailed_queue_messages_bytes{queue="heimdall.dead.too_large"}'
         values: 200000000x20 220000000x40
     alert_rule_test:
       - { eval_time: 20m, alertname: HeimdallDeadLetterQueueFills, exp_alerts: [] }
@@ -169,7 +169,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: The queue heimdall.dead holds over 1000 jobs, or is over 80 % full. When full, it loses letters.
+              summary: A dead-letter queue holds over 1000 jobs, or is over 80 % full. When full, it loses letters.
               runbook: docs/runbook.md#heimdalldeadletterqueuefills
   - name: HeimdallErrors
     interval: 1m

@@ -78,11 +78,11 @@ groups:
           runbook: docs/runbook.md#heimdalljobcrashesworker
       - alert: HeimdallDeadLetterQueueFills
         expr: >-
-          sum(rabbitmq_detailed_queue_messages{queue="heimdall.dead"}) > 1000
-          or sum(rabbitmq_detailed_queue_messages_bytes{queue="heimdall.dead"}) > 0.8 * 268435456
+          max(rabbitmq_detailed_queue_messages{queue=~"heimdall.dead.*"}) > 1000
+          or max(rabbitmq_detailed_queue_messages_bytes{queue=~"heimdall.dead.*"}) > 0.8 * 268435456
         labels: { severity: warning }
         annotations:
-          summary: The queue heimdall.dead holds over 1000 jobs, or is over 80 % full. When full, it loses letters.
+          summary: A dead-letter queue holds over 1000 jobs, or is over 80 % full. When full, it loses letters.
           runbook: docs/runbook.md#heimdalldeadletterqueuefills
       - alert: HeimdallErrors
         # A quiet channel is no fault.

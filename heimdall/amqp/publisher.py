@@ -85,7 +85,7 @@ class Sender:
         if math.isfinite(self._connection.routing_check.unserved_at):
             raise CaptureError(
                 f"no worker serves the routing key {self._connection.routing_key}, so the jobs are in {UNROUTED} and "
-                "get no outcome: correct the key, or start a worker with it, and publish again"
+                "get no outcome: correct the key, or start a worker with it. `heimdall dead replay` sends them again"
             )
 
     async def close(self) -> None:

@@ -41,6 +41,7 @@ OperatorUrl = Annotated[
         "--operator-url URL",
         "URL of RabbitMQ with an operator's credentials, which are needed to find other workers with the same name. "
         "Default: the worker's URL.",
+        envvar="HEIMDALL_OPERATOR_URL",
     ),
 ]
 ManagementUrl = Annotated[
@@ -48,7 +49,8 @@ ManagementUrl = Annotated[
     option(
         "--management-url URL",
         "URL of RabbitMQ's management API, such as http://user:password@host:15672. Used to check that the queues are "
-        "replicated.",
+        "replicated, and that no policy loses jobs.",
+        envvar="HEIMDALL_MANAGEMENT_URL",
         callback=check_http,
     ),
 ]

@@ -117,12 +117,17 @@ def _earlier_scenes(path: Path) -> list[Scene]:
 
 
 def _create_output_folder(out: Path | None) -> None:
-    """Check that the report can be written before sending the first job."""
+    """Check that the report can be written, and replaces no other file, before sending the first job."""
+    if out is None:
+        return
     try:
-        if out is not None:
-            out.mkdir(parents=True, exist_ok=True)
+        out.mkdir(parents=True, exist_ok=True)
+        if (report := out / REPORT).is_file() and report.stat().st_size:
+            read_report(report)
     except OSError as error:
         raise CaptureError(f"--out {out}: {error.strerror}") from None
+    except CaptureError as error:
+        raise CaptureError(f"--out {out}: choose another folder, because this would overwrite {error}") from None
 
 
 def _ask(  # noqa: PLR0913 - the command's options

@@ -49,7 +49,7 @@ _SKEW_S: Final = 2.0
 _LONG_AGO_MS: Final = 1
 _NO_ANSWER: Final = (
     "start a worker, or add workers if `heimdall top` shows that the running ones are overloaded. If the queue "
-    "heimdall.unrouted grows, the job queue has lost its binding: import deploy/rabbitmq/definitions.json"
+    "heimdall.unrouted grows, the job queue has lost its binding: import definitions.json without its users"
 )
 _GRANT_EVENTS: Final = (
     "for `heimdall follow` and `heimdall map`, grant this user the permissions of `client`, as listed in "
@@ -237,7 +237,7 @@ def _publish_remedy(error: PublishRefused | BrokerUnreachable | LocalizationTime
         )
     if "ACCESS_REFUSED" in str(error):
         return "grant this user the permissions of `acquisition`, as listed in docs/permissions.md"
-    return "start a worker, which declares the exchanges and queues, or import deploy/rabbitmq/definitions.json"
+    return "start a worker, which declares the exchanges and queues, or import definitions.json without its users"
 
 
 def expired_job(user_id: str | None) -> JobMessage:

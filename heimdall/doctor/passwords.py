@@ -8,9 +8,21 @@ from heimdall.doctor.finding import Finding, Part
 from heimdall.wire.urls import parse_url, redis_address, split_urls
 
 SHIPPED: Final = frozenset(
-    {"acquisition", "client", "discovery", "heimdall", "monitor", "operator", "replay", "replica", "sentinel", "worker"}
+    {
+        "acquisition",
+        "client",
+        "discovery",
+        "heimdall",
+        "monitor",
+        "operator",
+        "replay",
+        "replica",
+        "sentinel",
+        "submitter",
+        "worker",
+    }
 )
-"""The passwords in deploy/rabbitmq and deploy/redis."""
+"""The passwords that any release has published in deploy/rabbitmq and deploy/redis."""
 
 
 def of_broker(part: Part, url: str) -> Iterator[Finding]:
@@ -33,7 +45,7 @@ def _findings(part: Part, logins: Iterable[tuple[str | None, str | None]]) -> It
         yield part.note(
             "password",
             f"the URL uses a publicly known development password for {', '.join(sorted(exposed))}",
-            "change the passwords of all users on every node: see docs/deployment.md",
+            "give all users new passwords with deploy/passwords.py: see docs/deployment.md",
         )
 
 

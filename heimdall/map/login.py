@@ -2,7 +2,6 @@
 
 import hmac
 from typing import Final
-from urllib.parse import urlencode
 
 from starlette.datastructures import MutableHeaders
 from starlette.requests import HTTPConnection
@@ -15,11 +14,6 @@ from heimdall.support.http_server import POLICY_VIOLATION
 READY_PATH: Final = "/health/ready"
 _REFUSAL: Final = "this map needs its token: open the link that `heimdall map` or `heimdall up` has printed"
 _COOKIE_AGE_S: Final = 30 * 86_400
-
-
-def link_to(url: str, token: str | None) -> str:
-    """Return the link that opens a map."""
-    return url if token is None else f"{url}?{urlencode({'token': token})}"
 
 
 class Login:

@@ -16,9 +16,10 @@ from starlette.types import ASGIApp
 from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.connect import as_it_is, connect
 from heimdall.map.feeds import Feeds, receiving
-from heimdall.map.login import READY_PATH, Login, link_to
+from heimdall.map.login import READY_PATH, Login
 from heimdall.map.page import Tiles, serve_page
 from heimdall.options import DEFAULT_TIMEOUT_S
+from heimdall.support.access import link_to
 from heimdall.support.http_server import Guard, UvicornServer, listening, on_end, url_of
 
 _CLOSE_S: Final = 2

@@ -229,6 +229,9 @@ class JsonReader:
             elif listed:
                 receptions.append(listed | {"arrival_ns": gateway.fine_ns})
             elif place := _place(gateway.location):
+                # Network servers write 0 for an unknown altitude. Along the ground, the model allows for that itself.
+                if self._given.transmitter and not place.altitude_m:
+                    place = Point(coordinates=(place.longitude, place.latitude))
                 sigma_ns = self._given.time_sigma_ns
                 receptions.append(
                     {"id": name, "geolocation": place, "time_sigma_ns": sigma_ns, "arrival_ns": gateway.fine_ns}
@@ -370,12 +373,8 @@ def _names(*values: Any) -> list[str]:
 def _place(location: Any) -> Point | None:
     """Parse a gateway's location. Return None if it is invalid, empty or 0° N 0° E, which means "unknown"."""
     coordinates = [_member(location, key) or 0.0 for key in ("longitude", "latitude", "altitude")]
-    try:  # Network servers omit a zero, or write it for an unknown altitude.
-        return (
-            Point.model_validate({"coordinates": coordinates[: 3 if coordinates[2] else 2]})
-            if any(coordinates[:2])
-            else None
-        )
+    try:
+        return Point.model_validate({"coordinates": coordinates}) if any(coordinates[:2]) else None
     except ValidationError:
         return None
 

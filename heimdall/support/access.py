@@ -3,6 +3,7 @@
 import os
 import secrets
 from typing import Final
+from urllib.parse import urlencode
 
 from heimdall.errors import CaptureError
 
@@ -22,3 +23,8 @@ def given_token() -> str | None:
     if token and not (len(token) >= MIN_TOKEN and token.isascii() and token.isprintable()):
         raise CaptureError(f"{TOKEN_VARIABLE} must have at least {MIN_TOKEN} ASCII characters: unset it to get one")
     return token or None
+
+
+def link_to(url: str, token: str | None) -> str:
+    """Return the link that opens a map."""
+    return url if token is None else f"{url.rstrip('/')}/?{urlencode({'token': token})}"

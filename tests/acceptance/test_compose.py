@@ -117,12 +117,15 @@ def test_results_and_dead_letters_survive_a_restart_of_redis_and_rabbitmq(compos
     composed.ask(
         ["heimdall", "locate", *CLIENT, "--job-id", "short", "--samples", "8", "/examples/scene.sigmf-meta"], {}
     )
-    redis = ["redis-cli", "-u", "redis://heimdall:heimdall@redis"]
+    redis = ["redis-cli", "-u", "redis://operator:operator@redis"]
     # The worker stores a batch in a transaction, but these jobs were alone.
-    composed.run([*redis, "eval", "redis.call('SET', 'a', 'first') redis.call('SET', 'b', 'second')", "0"])
-    read = [*redis, "mget", "a", "b", "heimdall:result:kept", "heimdall:result:short"]
+    keys = ["heimdall:result:a", "heimdall:result:b"]
+    script = composed.run([*redis, "script", "load", "for _, key in ipairs(KEYS) do redis.call('SET', key, key) end"])
+    composed.run([*redis, "evalsha", script.strip(), "2", *keys])
+    read = [*redis, "mget", *keys, "heimdall:result:kept", "heimdall:result:short"]
     stored = composed.run(read)
     assert '"position"' in stored
+    assert stored.split()[:2] == keys
     # A failed job is acknowledged a second after its reply. Before that, a restart would repeat its dead letter.
     composed.until(["wget", "-q", "-O", "-", "http://127.0.0.1:8080/metrics"], r"\nheimdall_in_flight\S* 0\.0")
     for name in ("redis", "rabbitmq"):

@@ -19,6 +19,7 @@ from tests.chaos.callers import TIMEOUT_S
 from tests.chaos.hosts import Host, network
 from tests.chaos.workers import ROOT
 from tests.support.redis_groups import server_program
+from tests.support.site_files import site_folder
 from tests.support.waiting import wait_until
 from worker.stack.rabbit_node import Programs
 
@@ -134,12 +135,12 @@ class Deployment:
             return
         text = _documented("replicaof").replace("redis-N", f"redis-{host.number}")
         self._start_server(host, "redis", re.sub("replicaof .*", "", text) if host.number == 1 else text)
-        self._start_server(host, "sentinel", (ROOT / "deploy/redis/sentinel.conf").read_text(), "--sentinel")
+        self._start_server(host, "sentinel", (site_folder() / "sentinel.conf").read_text(), "--sentinel")
 
     def _start_server(self, host: Host, name: str, text: str, *flags: str) -> None:
         home = host.directory / name
         home.mkdir()
-        files = {file.name: file.read_text() for file in (ROOT / "deploy/redis").iterdir()} | {"redis.conf": text}
+        files = {file.name: file.read_text() for file in site_folder().iterdir()} | {"redis.conf": text}
         for file, content in files.items():
             (home / file).write_text(re.sub("/etc/redis|/var/lib/redis", str(home), content))
         host.start(name, [str(self._redis), str(home / "redis.conf"), *flags], _PLAIN)

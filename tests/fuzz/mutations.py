@@ -1,6 +1,7 @@
 """Random mutations of byte strings and JSON documents. Every function takes its random generator as an argument."""
 
 import json
+import re
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final
@@ -26,6 +27,7 @@ _ODD_TEXTS: Final = (
     "%s%n",
     "a\nb",
 )
+_SHORT_VALUES: Final = (None, "433.5M", 17, -1.5, [], {}, [[1]], {"a/b": 1})
 _DEEP: Final = 2000
 _WIDE: Final = 2000
 
@@ -44,6 +46,17 @@ def spoil_json(rng: Random, document: Any) -> Any:
     return document
 
 
+def repeat_fault(rng: Random, data: bytes, count: int) -> bytes:
+    """Put one fault into an input `count` times: into a list or object of its JSON, or else as a line or a piece."""
+    if opening := list(re.finditer(rb'\[(?=[\d\[{"-])|\{(?=")', data)):
+        place, odd = rng.choice(opening), json.dumps(rng.choice(_SHORT_VALUES)).encode()
+        is_list = place[0] == b"["
+        faults = b"".join(odd + b"," if is_list else b'"x%d":%b,' % (index, odd) for index in range(count))
+        return data[: place.end()] + faults + data[place.end() :]
+    piece = rng.choice(list(re.finditer(rb"[^\n]{1,80}\n?|\n", data or b"\n")))
+    return data[: piece.start()] + _overwrite(rng, piece[0]) * count + data[piece.start() :]
+
+
 def as_json(rng: Random, document: Any) -> bytes:
     """Encode a document as JSON, allowing NaN and occasionally adding a BOM, deep nesting or many extra keys."""
     text = json.dumps(document, ensure_ascii=rng.random() < 0.5, separators=rng.choice([None, (",", ":")]))
@@ -57,6 +70,8 @@ def as_json(rng: Random, document: Any) -> bytes:
             return data[:-1] + b"".join(b',"%d":0' % index for index in range(_WIDE)) + b"}"
         case 3:
             return b"\xef\xbb\xbf" + data
+        case 4 | 5:
+            return repeat_fault(rng, data, _WIDE)
         case _:
             return data
 

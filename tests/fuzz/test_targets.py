@@ -1,4 +1,6 @@
+import cProfile
 import json
+import pstats
 from itertools import count, islice
 from random import Random
 
@@ -11,6 +13,7 @@ from heimdall.jobs.recording import decode_capture
 from heimdall.support.job_errors import JobError, MalformedIq
 from heimdall.wire.sigmf import Datatype
 from tests.fuzz.corpus import seeds
+from tests.fuzz.mutations import repeat_fault
 from tests.fuzz.structured import run_inputs
 from tests.fuzz.target import REFUSED, TAKEN
 from tests.fuzz.targets import TARGETS
@@ -58,6 +61,23 @@ def test_structured_inputs_include_both_accepted_and_rejected_cases(name):
     assert tally.failures == []
     assert set(tally.verdicts) == VERDICTS
     assert min(tally.verdicts.values()) > INPUTS / 50
+
+
+@targets
+@pytest.mark.parametrize("seed", range(6))
+def test_work_grows_in_proportion_to_a_repeated_fault(name, seed):
+    """Ten times the faults would take a hundred times the Python calls if each were compared with all others."""
+    target = TARGETS[name]
+
+    def calls(faults):
+        rng = Random(seed)
+        data = repeat_fault(rng, target.valid(rng), faults)
+        with cProfile.Profile() as profile:
+            assert target.run(data) in VERDICTS
+        return pstats.Stats(profile).total_calls
+
+    calls(1)  # Imports and caches.
+    assert calls(2000) < 20 * calls(200)
 
 
 @targets

@@ -250,6 +250,7 @@ def test_missing_topology_is_reported_when_workers_do_not_declare_it(examine: Ca
         "exchange heimdall.events",
         "exchange heimdall.control",
         "queue heimdall.dead",
+        "queue heimdall.dead.too_large",
         "queue heimdall.inference",
         "publish to heimdall.dead",
         "publish to heimdall.events",

@@ -106,6 +106,14 @@ async def test_evaluate_writes_a_summary_report_and_plots(
     assert all("truth" not in str(job.headers["sigmf"]) for job in worker.jobs)
 
 
+async def test_report_of_another_program_is_not_overwritten(evaluate: Evaluate, tmp_path: Path) -> None:
+    """The command refuses before it reads a recording."""
+    (tmp_path / "report.json").write_text('{"tests": 12}')
+    ran = await evaluate(tmp_path, "--out", tmp_path)
+    assert (ran.exit_code, "choose another folder" in " ".join(ran.output.split())) == (2, True)
+    assert (tmp_path / "report.json").read_text() == '{"tests": 12}'
+
+
 async def test_saved_reports_are_re_evaluated_without_a_broker(evaluate: Evaluate, tmp_path: Path) -> None:
     """Saved reports can be evaluated together without publishing any jobs."""
     fix = result("job", position={"latitude": TURIN[1] + NORTH_DEG, "longitude": TURIN[0]})

@@ -4,6 +4,7 @@ import asyncio
 import json
 from dataclasses import replace
 from itertools import count
+from unittest.mock import Mock
 
 import aio_pika
 import pytest
@@ -21,7 +22,7 @@ from tests.support.waiting import until
 from worker.amqp import dead_letters, spare_channels
 from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY
 from worker.commands.doctor.host import older
-from worker.commands.doctor.limits import judge_policy
+from worker.commands.doctor.limits import judge_job_policy, judge_policy
 from worker.stack import rabbitmq
 from worker.stack.rabbit_node import Programs, scripts
 
@@ -149,9 +150,35 @@ async def test_queue_that_takes_a_letter_now_and_then_counts_as_refusing(own_sta
 )
 def test_doctor_names_each_policy_that_deletes_letters(policy, effects):
     """Such policies win against the queue's own arguments."""
-    findings = list(judge_policy({"effective_policy_definition": policy}))
+    findings = list(judge_policy({"name": DEAD, "effective_policy_definition": policy}))
     assert len(findings) == len(effects)
     assert all(effect in str(finding) for finding, effect in zip(findings, effects, strict=True))
+
+
+@pytest.mark.parametrize(
+    ("queue", "policy", "effects"),
+    [
+        ("heimdall.inference", {"overflow": "reject-publish", "max-length": 10}, []),
+        ("heimdall.inference", {"overflow": "drop-head"}, ["confirms new jobs and drops older ones"]),
+        ("heimdall.inference", {"message-ttl": 60_000, "expires": 9000}, ["waited for 60 s", "deleted after 9 s"]),
+        ("heimdall.unrouted", {}, ["rabbitmqctl --vhost=/ set_policy"]),
+        ("heimdall.unrouted", {"overflow": "reject-publish"}, []),
+    ],
+)
+def test_doctor_names_each_policy_that_loses_waiting_jobs(queue, policy, effects):
+    """For unrouted jobs, it prints the command that sets the missing policy."""
+    findings = list(judge_job_policy({"name": queue, "vhost": "/", "effective_policy_definition": policy}))
+    assert all(effect in str(finding) for finding, effect in zip(findings, effects, strict=True))
+
+
+async def test_draining_worker_does_not_acknowledge_a_job_whose_letter_was_refused():
+    """Its prefetch count is 0, which leaves no share for such jobs. The job returns to the queue instead."""
+    session = Mock(prefetch_in_use=0)
+    letter = dead_letters.DeadLetter(Mock(), Mock(body=b"job"), session, on_kept=Mock())
+    sender = dead_letters.DeadLetterSender(on_not_kept := Mock())
+    assert sender.retry([letter]) == [letter.job]
+    await sender.close()
+    assert (session.ack.called, on_not_kept.called) == (False, False)
 
 
 async def test_outcome_above_the_size_limit_is_stored_and_answered_with_too_large(own_station, strict_amqp_url):

@@ -65,7 +65,7 @@ def table(heading: str, users: list[str]) -> list[Cell]:
     ]
 
 
-AMQP_CELLS = table("RabbitMQ", ["acquisition", "client", "worker", "operator", "replay", "monitor"])
+AMQP_CELLS = table("RabbitMQ", ["acquisition", "submitter", "client", "worker", "operator", "replay", "monitor"])
 REDIS_CELLS = table("Redis", ["worker", "client", "operator", "health"])
 Amqp = Callable[[BlockingChannel, str], object]
 
@@ -116,6 +116,7 @@ ACTIONS: dict[str, Amqp] = {
     "publish to a queue by its name": publish("", "heimdall.unrouted"),
     "consume heimdall.inference": take("heimdall.inference"),
     "consume heimdall.dead": take("heimdall.dead"),
+    "consume heimdall.dead.too_large": take("heimdall.dead.too_large"),
     "consume heimdall.unrouted": take("heimdall.unrouted"),
     "purge heimdall.inference": lambda channel, _: channel.queue_purge("heimdall.inference"),
     "delete heimdall.inference": lambda channel, _: channel.queue_delete("heimdall.inference"),
@@ -125,6 +126,9 @@ ACTIONS: dict[str, Amqp] = {
     "declare an exchange": lambda channel, _: channel.exchange_declare("heimdall.another"),
     "declare and consume a queue named by the broker": lambda channel, _: own_queue(channel),
     "declare and consume heimdall.reply.client.x": lambda channel, _: own_queue(channel, "heimdall.reply.client.x"),
+    "declare and consume heimdall.reply.submitter.x": lambda channel, _: own_queue(
+        channel, "heimdall.reply.submitter.x"
+    ),
     "declare and consume heimdall.reply.operator.x": lambda channel, _: own_queue(channel, "heimdall.reply.operator.x"),
     "declare heimdall.reply.somebody.x": lambda channel, _: own_queue(channel, "heimdall.reply.somebody.x"),
     "receive direct replies": lambda channel, _: channel.basic_consume(DIRECT_REPLY_TO, lambda *_: None, auto_ack=True),

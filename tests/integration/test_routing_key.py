@@ -95,6 +95,21 @@ def test_recording_can_be_published_to_two_models_with_one_journal(station, reco
     assert sorted(json.loads(result)["model"]["name"] for result in stored) == ["heimdall", "vhf"]
 
 
+@pytest.mark.slow
+def test_model_does_not_return_the_result_of_another_that_shares_its_redis(station, recording):
+    """The same job is sent to both under one id."""
+    job = ("locate", recording, "--json", "--job-id", recording.stem)
+    assert json.loads(run(station, *job).stdout)["model"]["name"] == "heimdall"
+    assert "job_id_conflict" in run(station, *job, "--routing-key", KEY).output
+
+
+@pytest.mark.slow
+def test_publish_fails_if_its_jobs_reach_no_worker(station, recording):
+    """The broker confirms them."""
+    ran = run(station, "publish", recording, "--routing-key", "localize.uhf")
+    assert (ran.exit_code, "heimdall dead replay" in " ".join(ran.output.split())) == (2, True)
+
+
 @pytest.mark.parametrize("client", [heimdall.HeimdallClient, heimdall.BlockingClient, LocalClient])
 @pytest.mark.parametrize("key", ["vhf", "", None, "localize.", "localize.a b", "localize." + "x" * 247])
 def test_invalid_routing_key_is_rejected(client, key):

@@ -92,7 +92,7 @@ async def test_top_command_reports_an_empty_virtual_host(amqp_url: str) -> None:
     """The view shows that the virtual host has no workers and queues."""
     text = await asyncio.to_thread(top, Station(amqp_url, "", ""), code=1)
     assert "no worker answers" in text
-    assert text.count("missing") == 4
+    assert text.count("missing") == 5
 
 
 async def test_top_command_reports_a_deleted_exchange(

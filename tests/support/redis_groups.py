@@ -15,13 +15,14 @@ from typing import Any
 import redis
 import trustme
 
+from tests.support.site_files import site_folder
 from tests.support.waiting import wait_until
 from worker.stack import conda, store
 from worker.stack.ports import PortLease
 from worker.stack.process import OwnedProcess
 from worker.stack.source import Source, choose
 
-SHIPPED = Path(__file__).parents[2] / "deploy/redis"
+SHIPPED = site_folder()
 SERVICE = "heimdall"
 HOST = "127.0.0.1"
 

@@ -1,6 +1,7 @@
 """Helpers that run RabbitMQ and Redis as configured in deploy/, with least-privilege users and optional TLS.
 
-The configuration is read from the deployed files and docker-compose.yml; only paths and ports are replaced.
+The configuration is read from the deployed files and docker-compose.yml; only paths and ports are replaced, and the
+administrators can log in.
 """
 
 import shutil
@@ -14,12 +15,13 @@ import trustme
 
 from tests.support.composed import SERVICES
 from tests.support.own_servers import OWN_SERVERS, may_configure
+from tests.support.site_files import site_folder
 from worker.stack import BrokerServer, RedisServer, conda, rabbitmq, store
 from worker.stack.ports import PortLease
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
-DEFINITIONS = DEPLOY / "rabbitmq/definitions.json"
-USERS_ACL = DEPLOY / "redis/users.acl"
+DEFINITIONS = site_folder() / "definitions.json"
+USERS_ACL = site_folder() / "users.acl"
 HOST = "localhost"
 """The only name in the servers' certificate. 127.0.0.1 reaches the same servers, but is not in the certificate."""
 

@@ -34,7 +34,8 @@ _HELD_SHARE: Final = 0.75
 _MAX_ACKNOWLEDGED_BYTES: Final = 64 << 20
 """Limit on the waiting letters whose jobs had to be acknowledged for that reason. They exist only in memory."""
 _REFUSING: Final = (
-    "heimdall.dead goes on refusing letters: it is missing, or it is full and a policy sets overflow to reject-publish"
+    "heimdall.dead goes on refusing letters: a queue of it is missing, or is full and a policy sets overflow to "
+    "reject-publish"
 )
 _TOO_LARGE: Final = "the letter exceeds the broker's max_message_size"
 

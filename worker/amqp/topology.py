@@ -28,6 +28,10 @@ Act = Callable[[AbstractChannel], Awaitable[object]]
 
 DEAD: Final = "heimdall.dead"
 DEAD_ROUTING_KEY: Final = "dead"
+TOO_LARGE: Final = "heimdall.dead.too_large"
+"""Queue of the jobs that exceed a limit or a quota. In `DEAD`, a few dozen of them would push all other letters out."""
+TOO_LARGE_ROUTING_KEY: Final = "too_large"
+LETTER_QUEUES: Final = (DEAD, TOO_LARGE)
 DELIVERY_LIMIT: Final = 100
 """Number of deliveries after which the broker dead-letters a job.
 
@@ -154,7 +158,7 @@ class Topology:
     Attributes:
         routing_key: routing key of the job queue.
         queue_max_bytes: size at which the job queue refuses publishers; far below the broker's memory alarm.
-        dead_max_bytes: maximum size of the dead-letter queue.
+        dead_max_bytes: maximum size of each dead-letter queue, and of the queue of unrouted jobs.
         declare: whether to declare everything. Otherwise the worker only checks that what it uses exists.
         published: routes the worker publishes to; the permission is checked at the start of each session.
         events_durable: whether the events exchange is declared as durable.
@@ -209,6 +213,7 @@ class Topology:
         return [
             *(self._exchange(name) for name in _EXCHANGES),
             *_bound_queue(DEAD, bounded, DEAD, DEAD_ROUTING_KEY),
+            *_bound_queue(TOO_LARGE, bounded, DEAD, TOO_LARGE_ROUTING_KEY),
             *_bound_queue(job.UNROUTED, bounded, job.UNROUTED, ""),
             *_bound_queue(self.queue, self._job_arguments(), job.EXCHANGE, self.routing_key),
         ]
@@ -226,7 +231,7 @@ class Topology:
         exchanges = (DEAD, events.EXCHANGE, control.EXCHANGE)
         return [
             *(TopologyStep(f"exchange {name}", partial(check_exchange, name)) for name in exchanges),
-            *(TopologyStep(f"queue {name}", partial(check_queue, name)) for name in (DEAD, self.queue)),
+            *(TopologyStep(f"queue {name}", partial(check_queue, name)) for name in (*LETTER_QUEUES, self.queue)),
         ]
 
     def _job_arguments(self) -> dict[str, Any]:

@@ -18,11 +18,11 @@ from heimdall.support.job_errors import TooLarge
 from heimdall.wire import events
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.job import JOB_HEADERS, MAX_SESSION_ID, MAX_SIGMF_HEADER_BYTES
-from heimdall.wire.problems import Disposition, ProblemError, error_row
+from heimdall.wire.problems import Disposition, ErrorCode, ProblemError, error_row
 from heimdall.wire.result import JobFields
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.publishing import Publication
-from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY
+from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY, TOO_LARGE_ROUTING_KEY
 from worker.batch.answers import Answer, Outcome, error_answer
 from worker.jobs.delivery import Delivery
 from worker.jobs.reply_to import reply_publication
@@ -128,9 +128,10 @@ def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Pub
         "heimdall-model-version": answer.version.record.version if answer.version else None,
     }
     original, diagnostics = _headers_for_replay(message.headers), diagnostic_headers(answer, batch)
+    is_too_large = answer.outcome.error == ErrorCode.TOO_LARGE or len(message.body) > delivery.max_body_bytes
     return Publication(
         exchange=DEAD,
-        routing_key=DEAD_ROUTING_KEY,
+        routing_key=TOO_LARGE_ROUTING_KEY if is_too_large else DEAD_ROUTING_KEY,
         body=message.body,
         content_type=delivery.content_type,
         content_encoding=(message.content_encoding or "")[:_MAX_ENCODING] or None,

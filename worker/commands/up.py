@@ -24,6 +24,7 @@ from heimdall.commands.common.parameters import option
 from heimdall.errors import HeimdallError
 from heimdall.local import Locator
 from heimdall.solver import BUILTIN
+from heimdall.support.access import link_to
 from worker.commands.ctl.options import DEFAULT_NAME, check_name, check_tracking_uri
 from worker.config import Settings
 from worker.stack.errors import AlreadyRunning, ForeignFolder, LocalStackError
@@ -36,7 +37,7 @@ _SERVICES_NEED: Final = ("fastapi", "uvicorn", "nicegui", "mlflow")
 _GUIDE: Final = """\
 Heimdall is running, with version {version} of its model. Ctrl-C stops everything.
 
-  map       {map}/?token={token}
+  map       {link}
   gateway   {gateway}
   worker    {worker}   (/health/ready, /metrics, /model/info)
   folder    {folder}   (logs; {keeps})
@@ -183,7 +184,7 @@ def _guide(installation: Installation, folder: Path, model: Path | ForeignRegist
     kept = "queues and results" if isinstance(model, ForeignRegistry) else "registry, queues and results"
     return _GUIDE.format(
         version=installation.version,
-        token=installation.token,
+        link=link_to(installation.urls["map"], installation.token),
         life_s=Settings().result_ttl_s,
         folder=folder,
         heimdall="heimdall" if shutil.which("heimdall") else shlex.quote(sys.argv[0]),

@@ -139,7 +139,7 @@ class Settings(BaseSettings):
     dead_max_bytes: int = Field(
         256 * _MIB,
         ge=_MIB,
-        description="Size in bytes at which the dead-letter queue heimdall.dead drops its oldest messages.",
+        description="Size in bytes at which each of the two dead-letter queues drops its oldest messages.",
     )
     prefetch_count: int = Field(
         128,

@@ -20,7 +20,7 @@ from heimdall.commands.common.up_state import LOCK, STATE
 from heimdall.errors import ModelRejected
 from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
-from heimdall.support.access import TOKEN_VARIABLE
+from heimdall.support.access import TOKEN_VARIABLE, link_to
 from worker.amqp.release import priority_note
 from worker.amqp.topology import SET_UNROUTED_POLICY
 from worker.config import Settings
@@ -337,8 +337,7 @@ def _describe_other(folder: Path) -> str:
     text = f"`heimdall up` is already running, as process {(folder / LOCK).read_text().strip()}"
     with suppress(OSError, ValueError, LookupError):
         state = json.loads((folder / STATE).read_bytes())
-        text += f", with its map at {state['urls']['map']}"
-        text += f"/?token={state['variables'][TOKEN_VARIABLE]}"
+        text += f", with its map at {link_to(state['urls']['map'], state['variables'][TOKEN_VARIABLE])}"
     return f"{text}; use it, or stop it first"
 
 

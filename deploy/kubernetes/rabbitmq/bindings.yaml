@@ -23,6 +23,17 @@ spec:
 apiVersion: rabbitmq.com/v1beta1
 kind: Binding
 metadata:
+  name: heimdall-dead-too-large
+spec:
+  source: heimdall.dead
+  destination: heimdall.dead.too_large
+  destinationType: queue
+  routingKey: "too_large"
+  rabbitmqClusterReference: { name: rabbitmq }
+---
+apiVersion: rabbitmq.com/v1beta1
+kind: Binding
+metadata:
   name: heimdall-unrouted
 spec:
   source: heimdall.unrouted

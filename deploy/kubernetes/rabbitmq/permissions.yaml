@@ -14,6 +14,19 @@ spec:
 apiVersion: rabbitmq.com/v1beta1
 kind: Permission
 metadata:
+  name: heimdall-submitter
+spec:
+  vhost: /
+  userReference: { name: heimdall-submitter }
+  permissions:
+    configure: ^(amq\.(gen|dyn)-.*|heimdall\.reply\.submitter\.[^.]+)$
+    write: ^heimdall\.iq$
+    read: ^(amq\.(gen|dyn)-.*|heimdall\.reply\.submitter\.[^.]+)$
+  rabbitmqClusterReference: { name: rabbitmq }
+---
+apiVersion: rabbitmq.com/v1beta1
+kind: Permission
+metadata:
   name: heimdall-client
 spec:
   vhost: /
@@ -47,7 +60,7 @@ spec:
   permissions:
     configure: ^(amq\.gen-.*|heimdall\.reply\.operator\.[^.]+)$
     write: ^(heimdall\.(iq|control)|amq\.gen-.*)$
-    read: ^(heimdall\.(dead|unrouted|events)|amq\.gen-.*|heimdall\.reply\.operator\.[^.]+)$
+    read: ^(heimdall\.(dead|dead\.too_large|unrouted|events)|amq\.gen-.*|heimdall\.reply\.operator\.[^.]+)$
   rabbitmqClusterReference: { name: rabbitmq }
 ---
 apiVersion: rabbitmq.com/v1beta1
@@ -60,7 +73,7 @@ spec:
   permissions:
     configure: ^$
     write: ^heimdall\.iq$
-    read: ^heimdall\.dead$
+    read: ^heimdall\.(dead|dead\.too_large|unrouted)$
   rabbitmqClusterReference: { name: rabbitmq }
 ---
 apiVersion: rabbitmq.com/v1beta1

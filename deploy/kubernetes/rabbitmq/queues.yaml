@@ -32,6 +32,20 @@ spec:
 apiVersion: rabbitmq.com/v1beta1
 kind: Queue
 metadata:
+  name: heimdall-dead-too-large
+spec:
+  name: heimdall.dead.too_large
+  type: quorum
+  durable: true
+  arguments:
+    x-max-length-bytes: 268435456
+    x-overflow: drop-head
+    x-delivery-limit: 1000000
+  rabbitmqClusterReference: { name: rabbitmq }
+---
+apiVersion: rabbitmq.com/v1beta1
+kind: Queue
+metadata:
   name: heimdall-unrouted
 spec:
   name: heimdall.unrouted

@@ -10,6 +10,14 @@ spec:
 apiVersion: rabbitmq.com/v1beta1
 kind: User
 metadata:
+  name: heimdall-submitter
+spec:
+  importCredentialsSecret: { name: heimdall-rabbitmq-submitter }
+  rabbitmqClusterReference: { name: rabbitmq }
+---
+apiVersion: rabbitmq.com/v1beta1
+kind: User
+metadata:
   name: heimdall-client
 spec:
   importCredentialsSecret: { name: heimdall-rabbitmq-client }

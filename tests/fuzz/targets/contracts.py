@@ -6,6 +6,8 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, cast
 
+from shapely.errors import ShapelyError
+
 from heimdall.errors import ModelRejected
 from heimdall.locating.loading import read_contract
 from heimdall.model.admission import Admission
@@ -54,7 +56,7 @@ def _plan(contract: ModelContract) -> str:
         Admission(contract)
         if _filters(contract) <= _MAX_FILTERS:
             FeaturePlan(contract)
-    except ValueError:  # `load_version` converts this to a rejection.
+    except (ValueError, ShapelyError):  # `load_version` converts these to a rejection.
         return REFUSED
     return TAKEN
 

@@ -9,6 +9,7 @@ import aio_pika
 import pytest
 import redis as redis_client
 
+from tests.support.site_files import site_folder
 from tests.support.stack import management
 from worker.stack import (
     BrokerServer,
@@ -86,7 +87,7 @@ def test_paused_redis_times_out_without_disconnecting(own_redis: RedisServer) ->
 async def test_deployed_rabbitmq_definitions_create_the_exchanges_queues_and_bindings(installed: None) -> None:
     """definitions.json creates the exchanges, queues and bindings at start."""
     definitions = json.loads((RABBITMQ / "definitions.json").read_text())
-    with rabbitmq(config={"load_definitions": str(RABBITMQ / "definitions.json")}) as broker:
+    with rabbitmq(config={"load_definitions": str(site_folder() / "definitions.json")}) as broker:
         declared = broker.ctl("list_queues", "name", "arguments", "--formatter", "json")
         assert sorted(row["name"] for row in json.loads(declared)) == sorted(q["name"] for q in definitions["queues"])
         await _check_routes(broker.url.replace("guest:guest@", "heimdall:heimdall@"))

@@ -100,7 +100,7 @@ def test_lorawan_uplink_timestamps_are_read_exactly(server, start_ns):
     """An uplink provides timestamps (even across a second boundary), gateway positions and the session id."""
     (only,), notes = read("application/1/device/2/event/up " + lines(server(stamps(start_ns))))
     assert heard(only) == stamps(start_ns)
-    assert only.job.receivers[0].geolocation.coordinates == (5.0, 52.15)
+    assert only.job.receivers[0].geolocation.coordinates == (5.0, 52.15, 0)
     assert (only.source, only.job.session_id, notes) == ("0101010101010101", "0101010101010101", [])
     assert only.job.capture_time.startswith("2026-01-01T12:00:00")
 

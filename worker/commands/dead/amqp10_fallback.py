@@ -10,13 +10,14 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, cast
 
 from yarl import URL
 
 from heimdall.amqp.channel import nodes_of
 from heimdall.errors import BrokerUnreachable, reason_of
-from worker.amqp.topology import DEAD
+from heimdall.wire.job import UNROUTED
 from worker.commands.dead.amqp10.connection import Amqp10Error, Amqp10Receiver, Received, open_receiver
 from worker.commands.dead.amqp10.message import Amqp10Message, read_message
 from worker.commands.dead.letter import Letter, read_letter, unreadable
@@ -29,10 +30,11 @@ ROUND: Final = 32
 class Amqp10Letters:
     """Dead letters held by an AMQP 1.0 link."""
 
-    def __init__(self, receiver: Amqp10Receiver) -> None:
+    def __init__(self, receiver: Amqp10Receiver, queue: str) -> None:
         self._receiver = receiver
+        self.queue = queue
         self.seen = 0
-        """Number of messages received from the dead-letter queue."""
+        """Number of messages received from the queue."""
         self.held: dict[int, tuple[Letter, bytes]] = {}
         """The unsettled dead letters and their bodies, keyed by delivery tag."""
 
@@ -73,18 +75,18 @@ class Amqp10Letters:
             self.held[received.delivery_id] = unreadable(received.octets, error), b""
             return True
         if message.foreign:
-            self.held[received.delivery_id] = _letter(message), message.body
+            self.held[received.delivery_id] = _letter(message, self.queue), message.body
         return bool(message.foreign)
 
 
-async def _attach(node: URL) -> tuple[AsyncExitStack, Amqp10Receiver]:
-    """Attach to the dead-letter queue on one node. Closing the returned stack closes the connection."""
+async def _attach(queue: str, node: URL) -> tuple[AsyncExitStack, Amqp10Receiver]:
+    """Attach to a queue on one node. Closing the returned stack closes the connection."""
     opened = AsyncExitStack()
-    return opened, await opened.enter_async_context(open_receiver(node, DEAD))
+    return opened, await opened.enter_async_context(open_receiver(node, queue))
 
 
 @asynccontextmanager
-async def open_amqp10_letters(url: str, limit: int) -> AsyncIterator[Amqp10Letters]:
+async def open_amqp10_letters(url: str, queue: str, limit: int) -> AsyncIterator[Amqp10Letters]:
     """Receive the dead letters that AMQP 0-9-1 cannot represent, and hold them during the `with` block.
 
     Raises:
@@ -93,15 +95,16 @@ async def open_amqp10_letters(url: str, limit: int) -> AsyncIterator[Amqp10Lette
     try:
         async with AsyncExitStack() as exits:
             async with asyncio.timeout(_CONNECT_S):
-                opened, receiver = await nodes_of(url).race(_attach, _CONNECT_S, lambda other: other[0].aclose())
+                attach = partial(_attach, queue)
+                opened, receiver = await nodes_of(url).race(attach, _CONNECT_S, lambda other: other[0].aclose())
             exits.push_async_exit(opened)
-            amqp10 = Amqp10Letters(receiver)
+            amqp10 = Amqp10Letters(receiver, queue)
             await amqp10.collect(limit)
             yield amqp10
     except BrokerUnreachable:  # From the block. It is an OSError too, but already says what is wrong.
         raise
     except (Amqp10Error, OSError, EOFError, TimeoutError) as error:
-        raise BrokerUnreachable(f"{DEAD} cannot be read over AMQP 1.0: {reason_of(error)}") from error
+        raise BrokerUnreachable(f"{queue} cannot be read over AMQP 1.0: {reason_of(error)}") from error
 
 
 def ranges(numbers: list[int], longest: int) -> list[tuple[int, int]]:
@@ -116,7 +119,7 @@ def ranges(numbers: list[int], longest: int) -> list[tuple[int, int]]:
     return runs
 
 
-def _letter(message: Amqp10Message) -> Letter:
-    letter = read_letter(cast("Any", message))
+def _letter(message: Amqp10Message, queue: str) -> Letter:
+    letter = read_letter(cast("Any", message), is_unrouted=queue == UNROUTED)
     named = ", ".join(f"{name} is a {value.kind}" for name, value in message.foreign.items())
     return replace(letter, reason=f"RabbitMQ cannot deliver it over AMQP 0-9-1: property {named}; {letter.reason}")

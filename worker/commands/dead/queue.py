@@ -1,7 +1,7 @@
-"""Read the dead-letter queue `heimdall.dead` without losing or reordering messages.
+"""Read the queues of dead letters and of unrouted jobs without losing or reordering messages.
 
 Messages are received but not acknowledged, so the broker keeps them even if this process dies. At the end, the
-remaining messages are requeued. Only as many are read as the queue held at the start, so replayed jobs that fail again
+remaining messages are requeued. Only as many are read as a queue held at the start, so replayed jobs that fail again
 cannot keep a reader busy for ever.
 
 Messages are read in rounds of 32, each with its own channel and consumer, for two reasons:
@@ -11,22 +11,27 @@ Messages are read in rounds of 32, each with its own channel and consumer, for t
 """
 
 import asyncio
+import logging
 import time
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractIncomingMessage
 from aio_pika.exceptions import ChannelClosed
-from aiormq.exceptions import ConnectionInternalError
+from aiormq.exceptions import ChannelAccessRefused, ChannelNotFoundEntity, ConnectionInternalError
 
 from heimdall.amqp.connect import broker_errors
 from heimdall.amqp.control import connect
 from heimdall.errors import BrokerUnreachable
-from worker.amqp.topology import DEAD
+from heimdall.wire.job import UNROUTED
+from worker.amqp.topology import DEAD, prove_may_consume
 from worker.commands.dead.amqp10_fallback import ROUND, Amqp10Letters
 from worker.commands.dead.letter import Letter, read_letter
+
+log = logging.getLogger(__name__)
 
 MAX_LETTERS: Final = ROUND * 2000
 """Maximum number of dead letters that one reader can hold.
@@ -37,11 +42,15 @@ _STEP_TIMEOUT_S: Final = 15.0
 _QUIET_S: Final = 2.0
 """Time to wait for an expected dead letter before assuming that another reader holds it."""
 _LOOK_AGAIN_S: Final = 0.02
-_LOST: Final = f"the connection was lost; the dead letters that were not yet handled are still in {DEAD}"
+_LOST: Final = "the connection was lost; the dead letters that were not yet handled are still in their queue"
 
 
 class Undeliverable(BrokerUnreachable):
     """Raised when the broker closes the connection because it cannot deliver a message over AMQP 0-9-1."""
+
+    def __init__(self, message: str, queue: str) -> None:
+        super().__init__(message)
+        self.queue = queue
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,13 +80,14 @@ class _Round:
     """A channel and the tags of its unacknowledged dead letters. Bodies are not kept, to save memory."""
 
     channel: AbstractChannel
+    queue: str
     held: set[int] = field(default_factory=set)
 
     async def take(self, count: int) -> list[AbstractIncomingMessage]:
         """Receive up to `count` dead letters. Fewer arrive if other readers hold some of them."""
         arrived: asyncio.Queue[AbstractIncomingMessage] = asyncio.Queue()
         await self.channel.set_qos(prefetch_count=count, timeout=_STEP_TIMEOUT_S)
-        queue = await self.channel.get_queue(DEAD, ensure=False)
+        queue = await self.channel.get_queue(self.queue, ensure=False)
         consumer = await queue.consume(arrived.put, timeout=_STEP_TIMEOUT_S)
         messages: list[AbstractIncomingMessage] = []
         with suppress(TimeoutError):
@@ -110,23 +120,30 @@ class _Round:
 
 
 class DeadLetters:
-    """A reader of the dead-letter queue. Created by `open_dead_letters`."""
+    """A reader of dead letters. Created by `open_dead_letters`.
 
-    def __init__(self, connection: AbstractConnection, ready: int, amqp10: Amqp10Letters | None) -> None:
+    Args:
+        ready: the length of each queue at the start, without the messages that other readers hold.
+        amqp10: the letters of these queues that were received over AMQP 1.0.
+    """
+
+    def __init__(
+        self, connection: AbstractConnection, ready: Mapping[str, int], amqp10: Mapping[str, Amqp10Letters]
+    ) -> None:
         self.connection = connection
-        self.ready = ready
-        """Number of dead letters in the queue at the start, excluding any held by other readers."""
         self.fetched = 0
+        self._ready = ready
         self._amqp10 = amqp10
-        self._rounds: list[_Round | Amqp10Letters] = [amqp10] if amqp10 else []
+        self._rounds: list[_Round | Amqp10Letters] = []
+        self._acknowledged = Counter[str]()
+        self._reading = DEAD
         self._lost = self._failed = False
-        self._acknowledged = 0
         connection.close_callbacks.add(self._on_closed)
 
     async def read(self) -> AsyncIterator[Held]:
-        """Yield all dead letters without acknowledging them.
+        """Yield all dead letters without acknowledging them, one queue after the other.
 
-        Messages received over AMQP 1.0 come first. The rest follow from oldest to newest.
+        In each queue, messages received over AMQP 1.0 come first. The rest follow from oldest to newest.
 
         Do not stop early and then read again: messages requeued after a partial read go to the end of the queue.
 
@@ -134,41 +151,49 @@ class DeadLetters:
             Undeliverable: the broker cannot deliver a letter. All unacknowledged letters are back in the queue.
             BrokerUnreachable: the connection was lost. All unacknowledged letters are back in the queue.
         """
-        for letter, body, tag in self._amqp10.letters() if self._amqp10 else ():
-            self.fetched += 1
-            yield Held(letter, body, DeliveryKey(0, tag))
-        while self.fetched < min(self.ready, MAX_LETTERS):
-            with self._connected():
-                round_ = _Round(await self.connection.channel(publisher_confirms=False))
-                self._rounds.append(round_)
-                messages = await round_.take(min(ROUND, self.ready - self.fetched))
-            self.fetched += len(messages)
-            if not messages:
-                return
-            for message in messages:
-                yield Held(
-                    read_letter(message), message.body, DeliveryKey(len(self._rounds) - 1, message.delivery_tag or 0)
-                )
+        for queue, length in self._ready.items():
+            self._reading, end = queue, min(self.fetched + length, MAX_LETTERS)
+            if amqp10 := self._amqp10.get(queue):
+                self._rounds.append(amqp10)
+                for letter, body, tag in amqp10.letters():
+                    yield self._held(letter, body, tag)
+            while self.fetched < end and (messages := await self._take(queue, min(ROUND, end - self.fetched))):
+                for message in messages:
+                    letter = read_letter(message, is_unrouted=queue == UNROUTED)
+                    yield self._held(letter, message.body, message.delivery_tag or 0)
 
     async def acknowledge(self, places: Iterable[DeliveryKey]) -> None:
-        """Remove dead letters from the queue permanently.
+        """Remove dead letters from their queue permanently.
 
         Raises:
             BrokerUnreachable: the connection was lost; they are still in the queue.
         """
         with self._connected():
             for place in places:
-                await self._rounds[place.round].acknowledge(place.tag)
-                self._acknowledged += 1
+                round_ = self._rounds[place.round]
+                await round_.acknowledge(place.tag)
+                self._acknowledged[round_.queue] += 1
 
     async def close(self) -> None:
-        """Requeue the unacknowledged dead letters, oldest first, and wait until they are back in the queue."""
+        """Requeue the unacknowledged dead letters, oldest first, and wait until they are back in their queues."""
         if self._lost:
             return  # The broker returns them itself.
         for round_ in self._rounds:
             await round_.close()
-        if self.fetched:
-            await _count(self.connection, self.ready - self._acknowledged)
+        for queue in {round_.queue for round_ in self._rounds}:
+            await _count(self.connection, queue, self._ready[queue] - self._acknowledged[queue])
+
+    async def _take(self, queue: str, count: int) -> list[AbstractIncomingMessage]:
+        """Begin a new round, and receive its messages."""
+        with self._connected():
+            round_ = _Round(await self.connection.channel(publisher_confirms=False), queue)
+            self._rounds.append(round_)
+            return await round_.take(count)
+
+    def _held(self, letter: Letter, body: bytes, tag: int) -> Held:
+        """Count a letter of the latest round."""
+        self.fetched += 1
+        return Held(letter, body, DeliveryKey(len(self._rounds) - 1, tag))
 
     def _on_closed(self, _connection: object, error: BaseException | None) -> None:
         self._lost = True
@@ -182,31 +207,30 @@ class DeadLetters:
                 yield
         except BrokerUnreachable as error:
             if self._failed:
-                raise Undeliverable(str(error.__cause__)) from error
+                raise Undeliverable(str(error.__cause__), self._reading) from error
             raise
 
 
 @asynccontextmanager
-async def open_dead_letters(url: str, amqp10: Amqp10Letters | None = None) -> AsyncIterator[DeadLetters]:
-    """Open the dead-letter queue of a broker's virtual host.
+async def open_dead_letters(
+    url: str, queues: Sequence[str], amqp10: Mapping[str, Amqp10Letters]
+) -> AsyncIterator[DeadLetters]:
+    """Open queues of a broker's virtual host. Each but `heimdall.dead` is left out if it is missing or forbidden.
 
     Args:
-        amqp10: dead letters already received over AMQP 1.0, which the reader should include.
+        amqp10: dead letters already received over AMQP 1.0, which the reader should include, by their queue.
 
     Raises:
         CaptureError: the URL is not valid.
-        BrokerUnreachable: no connection, no such queue, or no permission to read it.
+        BrokerUnreachable: no connection, no queue `heimdall.dead`, or no permission to read it.
     """
     connection = await connect(url)
     async with connection:
-        held, seen = (len(amqp10.held), amqp10.seen) if amqp10 else (0, 0)
-        with broker_errors(f"{DEAD} cannot be read"):
-            try:
-                ready = held + await _count(connection, seen - held)
-            except ChannelClosed as error:
-                raise BrokerUnreachable(
-                    f"{DEAD} cannot be read: {error}; if the queue does not exist, start a worker, which declares it"
-                ) from error
+        ready = {}
+        for queue in queues:
+            with broker_errors(f"{queue} cannot be read"):
+                if queue == DEAD or await _is_readable(connection, queue):
+                    ready[queue] = await _length(connection, queue, amqp10.get(queue))
         letters = DeadLetters(connection, ready, amqp10)
         try:
             yield letters
@@ -215,15 +239,37 @@ async def open_dead_letters(url: str, amqp10: Amqp10Letters | None = None) -> As
                 await letters.close()
 
 
-async def _count(connection: AbstractConnection, at_least: int) -> int:
-    """Return the length of the dead-letter queue, after waiting briefly for it to reach `at_least`.
+async def _is_readable(connection: AbstractConnection, queue: str) -> bool:
+    try:
+        await prove_may_consume(connection, queue, _STEP_TIMEOUT_S)
+    except ChannelNotFoundEntity:
+        return False
+    except ChannelAccessRefused:
+        log.warning("heimdall dead: %s is left out, because this user may not read it", queue)
+        return False
+    return True
+
+
+async def _length(connection: AbstractConnection, queue: str, amqp10: Amqp10Letters | None) -> int:
+    """Return the length of a queue, including the letters that are held over AMQP 1.0."""
+    held, seen = (len(amqp10.held), amqp10.seen) if amqp10 else (0, 0)
+    try:
+        return held + await _count(connection, queue, seen - held)
+    except ChannelClosed as error:
+        raise BrokerUnreachable(
+            f"{queue} cannot be read: {error}; if the queue does not exist, start a worker, which declares it"
+        ) from error
+
+
+async def _count(connection: AbstractConnection, name: str, at_least: int) -> int:
+    """Return the length of a queue, after waiting briefly for it to reach `at_least`.
 
     Closing a channel is not enough: RabbitMQ 4.3 may take another second to requeue thousands of letters.
     """
     deadline = time.monotonic() + _QUIET_S  # Other readers may have taken some.
     async with connection.channel(publisher_confirms=False) as channel:
         while True:
-            queue = await channel.declare_queue(DEAD, passive=True, timeout=_STEP_TIMEOUT_S)
+            queue = await channel.declare_queue(name, passive=True, timeout=_STEP_TIMEOUT_S)
             count = queue.declaration_result.message_count or 0
             if count >= at_least or time.monotonic() > deadline:
                 return count

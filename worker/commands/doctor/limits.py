@@ -14,7 +14,7 @@ from worker.amqp.connect import STEP_TIMEOUT_S, connect_to_any
 from worker.amqp.prefetch import RAISE_CONSUMER_LIMIT, consumer_limit_in, tiers, too_few_consumers
 from worker.amqp.size_limit import SizeLimit
 from worker.amqp.stream import StreamConnection
-from worker.amqp.topology import DEAD, SET_UNROUTED_POLICY
+from worker.amqp.topology import SET_UNROUTED_POLICY
 from worker.config import Settings
 from worker.errors import Unavailable
 
@@ -45,16 +45,17 @@ async def examine_limits(url: str, settings: Settings) -> Findings:
 
 def judge_policy(dead_queue: Mapping[str, Any]) -> Iterator[Finding]:
     """Yield a note for each setting of a policy that loses dead letters, given the management API's queue record."""
-    policy, what = dead_queue.get("effective_policy_definition") or {}, f"policy of {DEAD}"
+    policy, name = dead_queue.get("effective_policy_definition") or {}, dead_queue["name"]
+    what = f"policy of {name}"
     if (overflow := policy.get("overflow", "")).startswith("reject-publish"):
         yield _BROKER.note(
             what,
             f"it sets overflow to {overflow}, so when the queue is full, new dead letters are not kept",
-            f"empty {DEAD} in time, or give it a policy of higher priority with the overflow drop-head",
+            f"empty {name} in time, or give it a policy of higher priority with the overflow drop-head",
         )
     for key, (effect, divisor) in _DELETING.items():
         if (value := policy.get(key, -1)) >= 0:  # A delivery limit of -1 means none.
-            cure = f"give {DEAD} a policy of higher priority without {key}"
+            cure = f"give {name} a policy of higher priority without {key}"
             yield _BROKER.note(what, f"it sets {key}, so {effect.format(value / divisor)}", cure)
 
 

@@ -11,7 +11,7 @@ from heimdall.errors import reason_of
 from heimdall.wire.job import UNROUTED
 from heimdall.wire.urls import parse_url, split_urls
 from worker.amqp import management
-from worker.amqp.topology import DEAD
+from worker.amqp.topology import LETTER_QUEUES
 from worker.commands.doctor.limits import judge_job_policy, judge_policy
 
 _BROKER: Final = Part("RabbitMQ")
@@ -44,13 +44,13 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
             async with management.get(http, management_url, "/api/nodes") as answer:
                 answer.raise_for_status()
                 nodes = await answer.json()
-            for name in (job_queue, DEAD, UNROUTED):
+            for name in (job_queue, *LETTER_QUEUES, UNROUTED):
                 queue = await management.queue_details(http, management_url, vhost, name)
                 if queue is None:
                     yield _BROKER.skipped(f"members of {name}", "the queue does not exist")
                 else:
                     yield judge_members(queue, max(len(nodes), len(urls)))
-                    for finding in (judge_policy if name == DEAD else judge_job_policy)(queue):
+                    for finding in (judge_policy if name in LETTER_QUEUES else judge_job_policy)(queue):
                         yield finding
             if slow := judge_tick_time(nodes):
                 yield slow

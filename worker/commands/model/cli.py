@@ -336,7 +336,7 @@ def features(  # noqa: PLR0913 - a command's options
     from worker.commands.model.features import write_features  # noqa: PLC0415 - its imports take a second
 
     with _errors():
-        o.check_output(output, force=force)
+        o.check_output(output, o.FileKind.TRAINING_SET, force=force)
         described = contract_at(model, contract, tracking_uri)
         rows = write_features(described, recordings, output, stderr(), unlabelled=unlabelled)
     stdout(soft_wrap=True).print(f"written: {output}; rows: {rows:,}")
@@ -366,7 +366,7 @@ def quantize(  # noqa: PLR0913 - a command's options
     from worker.commands.model.quantize.command import Quantisation, quantise_model  # noqa: PLC0415 - slow imports
 
     with _errors():
-        o.check_output(output, force=force)
+        o.check_output(output, o.FileKind.MODEL, force=force)
         with candidate(model, contract, tracking_uri) as found:
             written = quantise_model(Quantisation(found, recordings, output, run.limits, force, json))
     if not written:

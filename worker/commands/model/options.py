@@ -1,8 +1,9 @@
 """Options shared by the commands of `heimdall model`."""
 
+import re
 import sys
 from dataclasses import dataclass
-from enum import StrEnum
+from enum import Enum, StrEnum
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -14,6 +15,9 @@ from heimdall.model.addresses import ADDRESS_HELP, CONTRACT_HELP
 from heimdall.support.whole_files import write_whole
 from worker.child import ChildLimits
 from worker.commands.model.inputs import NoSuchModel
+
+_HEAD_BYTES: Final = 1 << 20
+"""As much of a file is read to tell its kind. A contract may begin with a long list of receivers."""
 
 _MEBIBYTE: Final = 1024 * 1024
 
@@ -60,8 +64,25 @@ class RunOptions:
         return ChildLimits(self.time_limit, self.memory_mib * _MEBIBYTE)
 
 
-def check_output(output: Path, *, force: bool) -> None:
-    """Raise `NoSuchModel` if a file cannot be written at this path, or exists and `force` is not set.
+class FileKind(Enum):
+    """What a command writes, and how every such file begins."""
+
+    CONTRACT = rb'(?s)(?:\xef\xbb\xbf)?\s*\{.*"(?:inputs|uncertainty)"\s*:'
+    TRAINING_SET = rb"PK\x03\x04"
+    MODEL = rb"\x08"
+
+    def fits(self, file: Path) -> bool:
+        """Return whether a file is of this kind, or holds nothing that could be lost."""
+        if not (file.is_file() and file.stat().st_size):
+            return True
+        with file.open("rb") as stream:
+            return re.match(self.value, stream.read(_HEAD_BYTES)) is not None
+
+
+def check_output(output: Path, kind: FileKind, *, force: bool) -> None:
+    """Raise `NoSuchModel` if a file cannot be written at this path, or exists and is not to be replaced.
+
+    With `force`, a file of the same kind is replaced.
 
     Raises:
         CaptureError: the file is a recording, which not even `force` replaces.
@@ -75,6 +96,9 @@ def check_output(output: Path, *, force: bool) -> None:
     from heimdall.files.overwriting import refuse_overwriting  # noqa: PLC0415 - the file readers import slowly
 
     refuse_overwriting(output, (), "--output", own_suffix=".npz")
+    if not kind.fits(output):
+        written = kind.name.lower().replace("_", " ")
+        raise NoSuchModel(f"{output}: this would overwrite a file that is no {written}: choose another name")
     if not force:
         raise NoSuchModel(f"{output} already exists: give --force to replace it")
 
@@ -89,7 +113,7 @@ class Target:
     def check(self) -> None:
         """Check that the output path is usable, and that an existing file is overwritten only with --force."""
         if self.output is not None:
-            check_output(self.output, force=self.force)
+            check_output(self.output, FileKind.CONTRACT, force=self.force)
 
     def write(self, contract: dict[str, Any]) -> None:
         """Write the contract as JSON."""

@@ -33,6 +33,7 @@ Management = Annotated[
     option(
         "--management-url URL",
         "URL of RabbitMQ's management API, such as http://user:password@host:15672.",
+        envvar="HEIMDALL_MANAGEMENT_URL",
         callback=check_http,
     ),
 ]

@@ -61,7 +61,7 @@ FOREIGN = b"\x00\x53\x74\xc1\x15\x02\xa1\x01p\x98" + bytes(16)
 )
 def test_dead_letter_with_a_malformed_body_is_still_listed(body: bytes, readable: bool) -> None:  # noqa: FBT001 - a parameter
     """A truncated or deeply nested body neither aborts the listing nor prevents dropping the message."""
-    aside = Amqp10Letters(cast("Any", None))
+    aside = Amqp10Letters(cast("Any", None), "heimdall.dead")
     assert aside._keep(Received(7, FOREIGN + body))
     ((letter, _, tag),) = aside.letters()
     assert tag == 7
@@ -130,5 +130,5 @@ async def test_error_raised_by_the_caller_keeps_its_message(monkeypatch: pytest.
 
     monkeypatch.setattr("worker.commands.dead.amqp10_fallback.open_receiver", opened)
     with pytest.raises(BrokerUnreachable, match=r"^the job is refused$"):
-        async with open_amqp10_letters("amqp://broker/", 1):
+        async with open_amqp10_letters("amqp://broker/", "heimdall.dead", 1):
             raise BrokerUnreachable("the job is refused")

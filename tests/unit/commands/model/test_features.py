@@ -158,10 +158,11 @@ def test_a_failed_run_keeps_the_existing_file_and_leaves_nothing_behind(argument
     """The message names the cause."""
     record("short", label(45), body=tone(n=100))
     Path("clash.json").write_text(json.dumps(contract(inputs={"target": mel_input()})))
-    Path("set.npz").write_text("earlier")
+    np.savez("set.npz", earlier=[1])
+    earlier = Path("set.npz").read_bytes()
     before = sorted(Path().iterdir())
     assert words in features(*arguments.split(), code=2)[0]
-    assert (Path("set.npz").read_text(), sorted(Path().iterdir())) == ("earlier", before)
+    assert (Path("set.npz").read_bytes(), sorted(Path().iterdir())) == (earlier, before)
 
 
 @pytest.mark.slow

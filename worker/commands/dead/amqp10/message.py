@@ -44,6 +44,8 @@ class Amqp10Message:
     correlation_id: str | None = None
     content_type: str | None = None
     content_encoding: str | None = None
+    routing_key: None = None
+    timestamp: None = None
 
 
 def read_message(octets: bytes) -> Amqp10Message:

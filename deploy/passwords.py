@@ -1,0 +1,155 @@
+"""Write the users of RabbitMQ and Redis with generated passwords, for servers that other machines can reach.
+
+    python3 deploy/passwords.py FOLDER [--keep-rabbitmq] [--keep-redis FILE]
+
+It needs only Python's standard library, so it also runs on the servers. docs/deployment.md says how to use the files.
+"""
+
+import argparse
+import base64
+import hashlib
+import json
+import os
+import re
+import secrets
+import subprocess
+from collections.abc import Callable, Collection, Mapping
+from pathlib import Path
+from typing import Final
+
+SHIPPED: Final = Path(__file__).parent
+_SALT_BYTES: Final = 4
+"""RabbitMQ's hash begins with a salt of this length."""
+_PASSWORD_BYTES: Final = 24
+_ACL_USER: Final = re.compile(r"^user (\S+) .*$", re.MULTILINE)
+_WITHOUT_PASSWORD: Final = frozenset({"default", "health"})
+"""Redis users that stay as shipped: the first is disabled, and the second may only ping."""
+
+
+class Passwords:
+    """The new passwords, by the names of their variables.
+
+    Args:
+        generate: returns a password for a user.
+    """
+
+    def __init__(self, generate: Callable[[str], str] = lambda _: secrets.token_hex(_PASSWORD_BYTES)) -> None:
+        self._generate = generate
+        self.variables: dict[str, str] = {}
+
+    def new(self, server: str, user: str) -> str:
+        """Make a user's password, and remember it."""
+        return self.variables.setdefault(f"{server}_{user}_PASSWORD".upper(), self._generate(user))
+
+
+def site_files(passwords: Passwords, kept_users: Collection[str], acl: str) -> dict[str, str]:
+    """Return the content of each file by its name.
+
+    Args:
+        kept_users: the users of a running broker that have passwords of their own.
+        acl: the users of a running Redis, or nothing.
+    """
+    files = {"definitions.json": _definitions(passwords, kept_users), "users.acl": _acl(passwords, acl)}
+    # These two hold passwords in the clear. If those were kept, the installed files are still right.
+    if replica := passwords.variables.get("REDIS_REPLICA_PASSWORD"):
+        files["replicated.conf"] = _with_values("replicated.conf", {"masterauth": replica})
+    if sentinel := passwords.variables.get("REDIS_SENTINEL_PASSWORD"):
+        files["sentinel.conf"] = _sentinel(passwords, sentinel)
+    return files | {"passwords.env": "".join(f"{name}={value}\n" for name, value in passwords.variables.items())}
+
+
+def _definitions(passwords: Passwords, kept_users: Collection[str]) -> str:
+    """Leave the kept users out, so that no import changes their passwords. Their permissions are still updated."""
+    definitions = json.loads((SHIPPED / "rabbitmq/definitions.json").read_bytes())
+    definitions["users"] = [
+        user | {"password_hash": _salted_hash(passwords.new("rabbitmq", user["name"]))}
+        for user in definitions["users"]
+        if user["name"] not in kept_users
+    ]
+    return json.dumps(definitions, indent=2) + "\n"
+
+
+def _salted_hash(password: str) -> str:
+    salt = os.urandom(_SALT_BYTES)
+    return base64.b64encode(salt + hashlib.sha256(salt + password.encode()).digest()).decode()
+
+
+def _users_with_own_passwords() -> list[str]:
+    """Return the broker's users that the published password, which is a user's name, does not let in."""
+    listed = _rabbitmqctl("list_users", "--formatter", "json")
+    listed.check_returncode()
+    names = [row["user"] for row in json.loads(listed.stdout)]
+    return [name for name in names if _rabbitmqctl("authenticate_user", name, name).returncode == os.EX_DATAERR]
+
+
+def _rabbitmqctl(*words: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(["rabbitmqctl", "-q", *words], capture_output=True, text=True, check=False)
+
+
+def _acl(passwords: Passwords, current: str) -> str:
+    """Return the shipped users with their passwords, followed by the installation's own users."""
+    lines = {match[1]: match[0] for match in _ACL_USER.finditer(current)}
+    shipped = {}
+    for match in _ACL_USER.finditer((SHIPPED / "redis/users.acl").read_text("utf-8")):
+        name, (_, _, _, *rules) = match[1], match[0].split()
+        if name in _WITHOUT_PASSWORD:
+            shipped[name] = match[0]
+            continue
+        login = _own_login(name, lines.get(name, "")) or ["on", _acl_hash(passwords.new("redis", name))]
+        shipped[name] = " ".join(["user", name, *login, *(rule for rule in rules if not rule.startswith("#"))])
+    own = [line for name, line in lines.items() if name not in shipped]
+    return "\n".join([*shipped.values(), *own, ""])
+
+
+def _own_login(name: str, line: str) -> list[str]:
+    """Return a Redis user's state and passwords without the published one, or nothing if it has no other."""
+    words = line.split()
+    own = [word for word in words if word.startswith(("#", ">")) and word not in {_acl_hash(name), f">{name}"}]
+    return ["off" if "off" in words else "on", *own] if own else []
+
+
+def _acl_hash(password: str) -> str:
+    return f"#{hashlib.sha256(password.encode()).hexdigest()}"
+
+
+def _sentinel(passwords: Passwords, at_redis: str) -> str:
+    administrator, discovery = (passwords.new("sentinel", user) for user in ("heimdall", "discovery"))
+    values = {"sentinel auth-pass heimdall": at_redis, "sentinel sentinel-pass": administrator}
+    text = _with_values("sentinel.conf", values)
+    for user, password in (("heimdall", administrator), ("default", discovery)):
+        text = text.replace(f"user {user} off ", f"user {user} on >{password} ")
+    return text
+
+
+def _with_values(name: str, values: Mapping[str, str]) -> str:
+    """Return one of Redis's shipped configuration files, with other values for some of its settings."""
+    text = (SHIPPED / "redis" / name).read_text("utf-8")
+    for setting, value in values.items():
+        text = re.sub(f"^{setting} .*$", f"{setting} {value}", text, flags=re.MULTILINE)
+    return text
+
+
+def main() -> None:
+    """Write the files into a new folder that only its owner can enter."""
+    parser = argparse.ArgumentParser(description="Write the users of RabbitMQ and Redis with generated passwords.")
+    parser.add_argument("folder", type=Path, help="a new folder for the files")
+    parser.add_argument("--keep-rabbitmq", action="store_true", help="keep the passwords of this machine's broker")
+    parser.add_argument(
+        "--keep-redis", type=Path, metavar="FILE", help="keep the passwords and users of this users.acl"
+    )
+    given = parser.parse_args()
+    try:
+        kept_users = _users_with_own_passwords() if given.keep_rabbitmq else []
+        files = site_files(Passwords(), kept_users, given.keep_redis.read_text("utf-8-sig") if given.keep_redis else "")
+        given.folder.mkdir(mode=0o700)
+    except OSError as error:
+        parser.error(f"{error.filename}: {error.strerror}")
+    except subprocess.CalledProcessError as error:
+        parser.error(f"rabbitmqctl cannot list the users: {error.stderr}")
+    for name, text in files.items():
+        (given.folder / name).write_text(text, "utf-8")
+        print(given.folder / name)
+
+
+if __name__ == "__main__":
+    main()

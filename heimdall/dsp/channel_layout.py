@@ -1,4 +1,4 @@
-"""Recognise receivers whose samples lie back to back in a dataset that was read as interleaved.
+"""Recognise a dataset whose receivers lie back to back, or are more or fewer than its metadata say.
 
 If the bytes of an array [receiver][sample] are read as N interleaved channels, sample k of channel c is sample kN + c
 of one stream. All channels then hold the same signal, each 1/N sample earlier than the one before it. They correlate
@@ -31,6 +31,13 @@ _MOST_DECAY: Final = 0.5
 """Limit on that change. A larger one comes from a turn of the phase, which does not make parts of one stream differ."""
 _STANDARD_ERRORS: Final = 3.0
 """Allowance for the noise of those correlations. It matters for narrow signals, whose correlation hardly changes."""
+_OTHER_COUNTS: Final = (-2, -1, 1, 2)
+"""Differences from the stated number of channels that are tried: a receiver or two was added or forgotten."""
+_CLEARER: Final = 50.0
+"""How many times more of the variance another number must explain than the stated one, and than chance.
+
+Correct recordings of pulse trains reach 10 to 30.
+"""
 
 
 def is_ramp(lags_samples: Sequence[float], channels: Sequence[int], channel_count: int) -> bool:
@@ -60,3 +67,25 @@ def is_one_stream(samples: NDArray[np.complex64]) -> bool:
     decay, spread = min(abs(common - with_next_frame), _MOST_DECAY), abs(with_next - common).max()
     standard_error = math.sqrt(max(1 - abs(common) ** 2, 0.0) / samples.shape[1])
     return bool(abs(common) > _LEAST_CORRELATION and spread < _MOST_SPREAD * decay + _STANDARD_ERRORS * standard_error)
+
+
+def has_other_channel_count(samples: NDArray[np.complex64]) -> bool:
+    """Return whether the dataset interleaves another number of receivers than it was read with.
+
+    The product of two neighbours in the dataset depends on their receivers' phases and gains, so its mean repeats with
+    the true number. A signal's own rhythm adds other periods too, but only weaker ones than that of the receivers.
+
+    Args:
+        samples: shape (channels, frames), as they were read.
+    """
+    count, stream = len(samples), samples.T.ravel()
+    products = stream[1:] * stream[:-1].conj()
+    products -= products.mean()
+
+    def explained(period: int) -> float:
+        means = products[: len(products) // period * period].reshape(-1, period).mean(axis=0)
+        return float(np.vdot(means, means).real / period)
+
+    by_chance = float(np.vdot(products, products).real) / len(products) ** 2 * count
+    others = [count + more for more in _OTHER_COUNTS if count + more > 1]
+    return max(map(explained, others)) > _CLEARER * max(explained(count), by_chance)

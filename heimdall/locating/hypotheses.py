@@ -127,6 +127,8 @@ def _ranges(evidence: Evidence, weighed: Sequence[bool], fix: Estimate, warnings
     residuals_m, sigmas_m = measured_ns.compress(weighed, axis=1) * METRES_PER_NS
     if WarningCode.POSITION_ROUNDED in warnings and (rounded := rounded_positions(receivers)):
         sigmas_m = np.hypot(sigmas_m, [rounded.sigmas_m.get(receiver.id, 0.0) for receiver in receivers])
+    if WarningCode.AMBIGUOUS_DELAY in warnings and len(receivers) <= UNAMBIGUOUS_RECEIVERS:
+        sigmas_m = np.full_like(sigmas_m, sigmas_m.max())  # Nothing shows that the others are at the right peak.
     sites_m = np.column_stack(wgs84_to_enu(*fix[:2], latitudes, longitudes))
     return Ranges(sites_m, (height_m - altitudes_m) * counts, residuals_m, sigmas_m.clip(_LEAST_SIGMA_M)), height_m
 

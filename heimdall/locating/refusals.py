@@ -37,7 +37,7 @@ def require_usable_statement(model: Model, job: JobDataset) -> None:
 
 def require_meaningful_arrivals(evidence: Evidence) -> None:
     """Raise a `JobError` unless enough distinct receivers have measured the arrival of one transmission."""
-    if cause := about_fault(Fault.BACK_TO_BACK, evidence):
+    if cause := about_fault(Fault.BACK_TO_BACK, evidence) or about_fault(Fault.OTHER_CHANNEL_COUNT, evidence):
         raise MalformedIq(cause)
     _require_common_signal(evidence)
     if evidence.measured.faults:

@@ -1,10 +1,10 @@
-"""Decide whether the channels of a measured recording are parts of one stream, because they lie back to back."""
+"""Decide whether the channels of a measured recording were misread: they lie back to back, or are miscounted."""
 
 from collections.abc import Sequence
 from dataclasses import replace
 
 from heimdall.dsp.arrival.searching.faults import Fault
-from heimdall.dsp.channel_layout import FRAMES, is_one_stream, is_ramp
+from heimdall.dsp.channel_layout import FRAMES, has_other_channel_count, is_one_stream, is_ramp
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.jobs.recording import IqCapture
 from heimdall.model.arrival_columns import ArrivalMeasurement, TimingJob, measure_arrivals
@@ -15,7 +15,10 @@ from heimdall.wire.time import NANOSECONDS
 def with_layout_checked(
     measurement: ArrivalMeasurement, capture: IqCapture, channels: Sequence[int], job: TimingJob, timing: Timing
 ) -> ArrivalMeasurement:
-    """Add `Fault.BACK_TO_BACK` if the delays, the samples and the other layout all show it. The first is cheap."""
+    """Add the fault of a misread layout. The delays are cheap to test, so they decide whether the samples are.
+
+    Receivers count as back to back only if the delays, the samples and the other layout all show it.
+    """
     lags = _lags_in_samples(measurement, capture, channels, job.sample_rate_hz)
     if len(lags) < UNAMBIGUOUS_RECEIVERS:
         return measurement
@@ -26,13 +29,18 @@ def with_layout_checked(
     first = round(measurement.signal.start_s * job.sample_rate_hz)
     end = first + min(round(measurement.signal.duration_s * job.sample_rate_hz), FRAMES)
     samples = capture.samples[:, first:end] if capture.streamed is None else capture.streamed.read(first, end)
+    if has_other_channel_count(samples):
+        return _with_fault(measurement, Fault.OTHER_CHANNEL_COUNT, len(channels))
     if not is_one_stream(samples):
         return measurement
     is_whole = capture.streamed is None and capture.windows == 1
     if not (_correlates_back_to_back(capture, channels, job, timing) if is_whole else has_ramp):
         return measurement
-    faults = {row: measurement.faults.get(row, Fault(0)) | Fault.BACK_TO_BACK for row in range(len(channels))}
-    return replace(measurement, faults=faults)
+    return _with_fault(measurement, Fault.BACK_TO_BACK, len(channels))
+
+
+def _with_fault(measurement: ArrivalMeasurement, fault: Fault, count: int) -> ArrivalMeasurement:
+    return replace(measurement, faults={row: measurement.faults.get(row, Fault(0)) | fault for row in range(count)})
 
 
 def _lags_in_samples(

@@ -64,6 +64,14 @@ def test_receivers_back_to_back_are_refused_with_the_cure(locate, count, signal)
     assert distance_m(*TRANSMITTER, right.position.latitude, right.position.longitude) < 1000
 
 
+@pytest.mark.parametrize(("held", "listed"), [(5, 4), (4, 3), (3, 4), (3, 5)])
+def test_another_number_of_channels_is_refused(locate, held, listed):
+    """The dataset's length fits both numbers."""
+    iq = recordings(true_delays(held), width=0.1)[:, :7680]
+    with pytest.raises(heimdall.LocalizationError, match="another number of channels"):
+        locate(iq.T, listed)
+
+
 def test_stated_clock_errors_do_not_hide_the_layout(locate):
     """They shift the reported delays off the ramp."""
     with pytest.raises(heimdall.LocalizationError, match="back to back"):

@@ -10,6 +10,7 @@ import pytest
 import heimdall
 from bench.accuracy.timing import mistakes
 from bench.accuracy.timing.situations import DOUBTS, measure
+from heimdall.geo.wgs84 import distance_m
 from heimdall.simulation import accuracy
 from heimdall.simulation.situations import Situation, simulate
 from heimdall.wire.warnings import WARNING_TABLE, WarningCode
@@ -139,3 +140,22 @@ def test_transmitter_that_is_equally_far_from_all_receivers_is_located(seed):
     capture = heimdall.Capture(samples=0.05 * noise[0] + 0.01 * noise[1:], sample_rate=50e3, receivers=receivers)
     fix = builtin().request(capture)
     assert layout.error_m(fix) < fix.ellipse.semi_major_m < 1000
+
+
+def test_three_receivers_that_hear_a_radar_are_all_in_doubt():
+    """Only one delay has a rival among the possible lags, but nothing shows that the others are at the right pulse."""
+    rng, sites = np.random.default_rng(9), [(45.2137, 7.5212), (45.0342, 7.5028), (45.1017, 7.7931)]
+    truth = 45.11 + rng.normal(0, 0.1), 7.6 + rng.normal(0, 0.1)
+    delays_us = np.array([[distance_m(*truth, *site) / 299.7] for site in sites])
+    from_pulse_us = (np.arange(8192) - delays_us) % 100 - 50
+    iq = np.exp(-(from_pulse_us**2) / 4) + 0.02 * rng.normal(size=(3, 8192, 2)) @ [1, 1j]
+    receivers = [
+        heimdall.receiver(f"rx{index}", latitude=latitude, longitude=longitude, time_sigma_ns=100)
+        for index, (latitude, longitude) in enumerate(sites)
+    ]
+    samples = (iq / 2).astype(np.complex64)
+    fix = heimdall.locate(
+        heimdall.Capture(samples=samples, sample_rate=1e6, center_frequency=9.4e9, receivers=receivers)
+    )
+    assert [warning.code for warning in fix.warnings] == ["ambiguous_delay"]
+    assert accuracy.covers(fix, truth, 0.95)

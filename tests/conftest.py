@@ -73,6 +73,7 @@ COVERED = (
     "unit/commands/ctl/test_ctl.py",
     "unit/commands/model/test_stated.py",
     "unit/files/test_locating_cases.py",
+    "unit/rollout/test_logged_versions.py",
     "unit/steps/test_recordings.py",
     "unit/steps/test_stamps_everywhere.py",
 )

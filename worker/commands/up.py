@@ -184,7 +184,7 @@ def _guide(installation: Installation, folder: Path, model: Path | ForeignRegist
     kept = "queues and results" if isinstance(model, ForeignRegistry) else "registry, queues and results"
     return _GUIDE.format(
         version=installation.version,
-        link=link_to(installation.urls["map"], installation.token),
+        link=link_to(installation.services["map"].http_url, installation.token),
         life_s=Settings().result_ttl_s,
         folder=folder,
         heimdall="heimdall" if shutil.which("heimdall") else shlex.quote(sys.argv[0]),

@@ -19,6 +19,7 @@ from worker.errors import Unavailable
 from worker.rollout.failures import FailedVersions
 from worker.rollout.installer import Installer, Refused
 from worker.rollout.plan import (
+    FAILED_TAG,
     LOADED_TAG,
     PRODUCTION,
     RegistryView,
@@ -262,7 +263,7 @@ class Swapper:
             self._metrics.up_reloads.inc()
         # With `expect`, a poll may have made the change that the caller ordered.
         serving = describe(plan) if has_changed or expect else f"version {plan.primary.version} is already serving"
-        return "; ".join([serving, *view.passed_over])
+        return "; ".join([serving, *_failed_production(view), *view.passed_over])
 
     async def _read_registry(self) -> RegistryView:
         """Read the registry, and take over its pause and its rollbacks. Return it with the pending rollbacks too."""
@@ -299,6 +300,15 @@ class Swapper:
         await self._mark_failures()
         text = "; ".join(f"{record.alias} version {record.version}: {error}" for record, error in failed)
         raise ModelRejected(text) if refused else Unavailable(text)
+
+
+def _failed_production(view: RegistryView) -> list[str]:
+    """Say why another version serves than the one that the registry names as production, if that is so."""
+    named = view.records.get(view.aliases.get(PRODUCTION, ""))
+    if named is None or not named.failed:
+        return []
+    cure = f"to serve it anyway, run `heimdall ctl promote {named.version}`"
+    return [f"version {named.version} is named as production, but has failed ({named.tags[FAILED_TAG]}): {cure}"]
 
 
 def _is_production_new(view: RegistryView) -> bool:

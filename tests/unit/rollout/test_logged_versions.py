@@ -29,8 +29,6 @@ from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
 
-pytestmark = pytest.mark.slow
-
 NO_BROKER = "amqp://guest:guest@127.0.0.1:1"
 SLIGHTLY = 0.3 * SIGMA_DEG
 FAR = 4 * SIGMA_DEG
@@ -121,9 +119,10 @@ async def test_starting_worker_inherits_from_the_version_that_served_last(team, 
     [
         (retrained(FAR), r"chi-squared test: p = 0\.01"),
         (retrained(FAR, sigmas=[[1, 1]]), "ellipses are 1e.02 times as wide"),
+        (retrained(sigmas=[[3 * SIGMA_DEG, SIGMA_DEG / 3]]), "ellipses have another shape"),
         (with_further_output(retrained()), "its outputs are .*mean"),
     ],
-    ids=["moved", "vague", "other outputs"],
+    ids=["moved", "vague", "stretched", "other outputs"],
 )
 async def test_version_that_differs_is_refused_until_its_command_is_run(team, worker, model, reason):
     """The old version serves on, nothing is recorded, and the named command serves the same number."""

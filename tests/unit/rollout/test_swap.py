@@ -529,6 +529,7 @@ async def test_failed_production_version_is_replaced_by_the_previous_version():
     await world.swapper.sync()
     await world.swapper.fail(world.models.current.primary, "most items failed")
     assert world.serving == ("1", None, None)
+    assert "version 2 is named as production, but has failed (most items failed" in await world.swapper.sync()
 
 
 async def test_failed_production_version_is_replaced_even_if_the_registry_is_read_only():

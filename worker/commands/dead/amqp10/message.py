@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from worker.commands.dead.amqp10.values import Foreign, Reader, foreign_values
 
@@ -44,8 +44,8 @@ class Amqp10Message:
     correlation_id: str | None = None
     content_type: str | None = None
     content_encoding: str | None = None
-    routing_key: None = None
-    timestamp: None = None
+    routing_key: ClassVar[None] = None
+    timestamp: ClassVar[None] = None
 
 
 def read_message(octets: bytes) -> Amqp10Message:

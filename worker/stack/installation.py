@@ -337,7 +337,7 @@ def _describe_other(folder: Path) -> str:
     text = f"`heimdall up` is already running, as process {(folder / LOCK).read_text().strip()}"
     with suppress(OSError, ValueError, LookupError):
         state = json.loads((folder / STATE).read_bytes())
-        text += f", with its map at {link_to(state['urls']['map'], state['variables'][TOKEN_VARIABLE])}"
+        text += f", with its map at {link_to(state['urls']['map'], state['variables'].get(TOKEN_VARIABLE))}"
     return f"{text}; use it, or stop it first"
 
 

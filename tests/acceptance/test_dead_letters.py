@@ -114,7 +114,7 @@ async def test_dead_letters_are_listed_explained_and_replayed_without_loss(own_s
         assert done["counts"]["kept"] == 0
         await until_located(world, causes)
         async with asyncio.timeout(PATIENCE_S):  # The count of a quorum queue follows acknowledgements a moment later.
-            while await jobs.queue_counts("heimdall.dead"):
+            while await jobs.queue_counts("heimdall.dead") or await jobs.queue_counts("heimdall.dead.too_large"):
                 await asyncio.sleep(0.05)
         again = await asyncio.to_thread(dead, world, "replay", "--all", code=1)
         assert sum(again["counts"].values()) == 0

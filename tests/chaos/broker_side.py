@@ -12,11 +12,12 @@ from aio_pika.abc import AbstractChannel
 
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 from tests.chaos.recorder import EVENTS, REPLIES, USER
+from worker.amqp.topology import LETTER_QUEUES
 
 JOBS: Final = "heimdall.inference"
 DEAD: Final = "heimdall.dead"
 UNROUTED: Final = "heimdall.unrouted"
-QUEUES: Final = (JOBS, DEAD, UNROUTED, REPLIES, EVENTS)
+QUEUES: Final = (JOBS, *LETTER_QUEUES, UNROUTED, REPLIES, EVENTS)
 _TIMEOUT_S: Final = 30.0
 _ALL_LETTERS_S: Final = 600.0
 """Timeout for reading all dead letters. It is long because they are read singly, and there can be 20,000."""
@@ -88,11 +89,12 @@ def dead_letters(url: str) -> list[tuple[str, str | None]]:
 
     async def take(channel: AbstractChannel) -> list[tuple[str, str | None]]:
         letters = []
-        queue = await channel.get_queue(DEAD)
-        while (letter := await queue.get(fail=False, no_ack=True)) is not None:
-            code = letter.headers.get("heimdall-code")
-            job = letter.headers.get("heimdall-job-id") or letter.message_id
-            letters.append((str(job), None if code is None else str(code)))
+        for name in LETTER_QUEUES:
+            queue = await channel.get_queue(name)
+            while (letter := await queue.get(fail=False, no_ack=True)) is not None:
+                code = letter.headers.get("heimdall-code")
+                job = letter.headers.get("heimdall-job-id") or letter.message_id
+                letters.append((str(job), None if code is None else str(code)))
         return letters
 
     return on_channel(url, take, _ALL_LETTERS_S)

@@ -19,6 +19,7 @@ import redis as redis_client
 from aio_pika.abc import AbstractIncomingMessage
 
 from tests.support.models import metadata, tone
+from worker.amqp.topology import LETTER_QUEUES
 from worker.rollout.registry.client import Registry
 from worker.stack import ServiceProcess
 
@@ -191,8 +192,9 @@ class Publisher:
         events = await self.channel.declare_queue(exclusive=True)
         await events.bind("heimdall.events", "#")
         await events.consume(self._on_event, no_ack=True)
-        dead = await self.channel.declare_queue("heimdall.dead", passive=True)
-        await dead.consume(self._on_dead, no_ack=True)
+        for name in LETTER_QUEUES:
+            dead = await self.channel.declare_queue(name, passive=True)
+            await dead.consume(self._on_dead, no_ack=True)
 
     async def queue_counts(self, name: str = "heimdall.inference") -> int:
         """Return the number of ready messages in a queue."""

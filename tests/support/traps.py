@@ -36,7 +36,7 @@ OTHERS_QUEUES = (
     "0",
     "amq",
 )
-OUR_QUEUES = ("heimdall.inference", "heimdall.dead", "heimdall.unrouted")
+OUR_QUEUES = ("heimdall.inference", "heimdall.dead", "heimdall.dead.too_large", "heimdall.unrouted")
 _PATTERNS = ("heimdall.reply.*", "heimdall.#", "*", " ", "/", "default", "amq.default")
 _PIECES = (
     "amq.",

@@ -9,7 +9,7 @@ PROJ.
 
 import math
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
@@ -53,11 +53,42 @@ def wrap_longitude(longitude_deg: float) -> float:
     return longitude_deg if inside else float(normalise_longitude(longitude_deg))
 
 
+class Geodesic(NamedTuple):
+    """The shortest path from an origin to a position that lies `east_m` and `north_m` from it.
+
+    `turn_deg` is the azimuth at its end less that at its start: a direction that is carried along turns by this much.
+    """
+
+    latitude_deg: float
+    longitude_deg: float
+    east_m: float
+    north_m: float
+    turn_deg: float
+
+
+def geodesic_from(latitude_deg: float, longitude_deg: float, east_m: float, north_m: float) -> Geodesic:
+    """Return the geodesic from an origin to the position at the given offsets."""
+    azimuth_deg, length_m = math.degrees(math.atan2(east_m, north_m)), math.hypot(east_m, north_m)
+    longitude, latitude, last_deg = _geod().fwd(
+        longitude_deg, latitude_deg, azimuth_deg, length_m, return_back_azimuth=False
+    )
+    return Geodesic(latitude, wrap_longitude(longitude), east_m, north_m, last_deg - azimuth_deg)
+
+
+def geodesic_between(
+    origin_latitude_deg: float, origin_longitude_deg: float, latitude_deg: float, longitude_deg: float
+) -> Geodesic:
+    """Return the geodesic from an origin to a position."""
+    first_deg, last_deg, length_m = _geod().inv(
+        origin_longitude_deg, origin_latitude_deg, longitude_deg, latitude_deg, return_back_azimuth=False
+    )
+    east_m, north_m = length_m * math.sin(math.radians(first_deg)), length_m * math.cos(math.radians(first_deg))
+    return Geodesic(latitude_deg, longitude_deg, east_m, north_m, last_deg - first_deg)
+
+
 def destination(latitude_deg: float, longitude_deg: float, east_m: float, north_m: float) -> tuple[float, float]:
     """Move one point by east and north offsets, like `enu_to_wgs84`, and return its new latitude and longitude."""
-    azimuth_deg, length_m = math.degrees(math.atan2(east_m, north_m)), math.hypot(east_m, north_m)
-    longitude, latitude, _ = _geod().fwd(longitude_deg, latitude_deg, azimuth_deg, length_m, return_back_azimuth=False)
-    return latitude, wrap_longitude(longitude)
+    return geodesic_from(latitude_deg, longitude_deg, east_m, north_m)[:2]
 
 
 def enu_to_wgs84(

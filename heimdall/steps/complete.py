@@ -70,6 +70,13 @@ class Outcome:
         return self._answer
 
     @property
+    def result_without_geojson(self) -> Result:
+        """Like `result`, but a single fix's `geojson` may be empty. Its rings take most of the time to parse."""
+        if isinstance(self._answer, dict) and "position" in self._answer:
+            return parse_members(self._answer | {"geojson": {}})
+        return self.result
+
+    @property
     def members(self) -> Members:
         """The result as a dict of JSON fields, which avoids parsing it. GeoJSON values may be pre-encoded."""
         return self._answer if isinstance(self._answer, dict) else cast(Members, self.result.model_dump(mode="json"))

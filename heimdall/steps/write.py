@@ -86,6 +86,7 @@ class Writer:
         self._page = _PageFile(writing.page, page, is_live=writing.is_live) if writing.page else None
         # Plain JSON output skips parsing the results, which is slow compared with locating times of arrival.
         self._parses = writing.form != "json" or bool(self._tracking or writing.page or writing.marks)
+        self._needs_geojson = writing.form not in ("json", "text", "csv") or bool(writing.page)
         self._has_fix = False
 
     def add(self, outcomes: Sequence[Outcome]) -> list[list[Entry]]:
@@ -123,7 +124,8 @@ class Writer:
         transmission = outcome.transmission
         if outcome.error:
             return [Failed(transmission.name, _problem(outcome.error), transmission.source)]
-        entries = entries_of(transmission.name, outcome.result, transmission.source)
+        result = outcome.result if self._needs_geojson else outcome.result_without_geojson
+        entries = entries_of(transmission.name, result, transmission.source)
         for entry in entries:
             if isinstance(entry, Found):
                 if not self._has_fix:

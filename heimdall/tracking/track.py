@@ -6,11 +6,11 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, overload
 
 import numpy as np
-from geographiclib.geodesic import Geodesic
 from numpy.typing import ArrayLike
 
 from heimdall.errors import CaptureError
-from heimdall.tracking.imm import Array, ImmFilter, Mixture
+from heimdall.geo.wgs84 import geodesic_between, geodesic_from
+from heimdall.tracking.imm import Array, ImmFilter, Mixture, rotation
 from heimdall.wire.events import SampleResult
 from heimdall.wire.result import LocalizationResult
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
@@ -208,7 +208,7 @@ class Track:
 
     def _add(self, fix: _Observation) -> TrackPoint:
         steps = self._steps
-        if any(step.fix[:3] == fix[:3] for step in steps):
+        if steps and fix.time_s <= steps[-1].fix.time_s and any(step.fix[:3] == fix[:3] for step in steps):
             return steps[-1].shown
         place = bisect_right(steps, fix.time_s, key=lambda step: step.fix.time_s)
         self._late_in_a_row = self._late_in_a_row + 1 if place < len(steps) else 0
@@ -274,18 +274,18 @@ class Track:
         covariance_m2 = back @ fix.covariance_m2 @ back.T
         predicted = self._imm.predict(last.state, fix.time_s - last.fix.time_s)
         state = self._imm.update(predicted, position_m, covariance_m2, _DOUBT_IF_CONFIRMED if fix.is_confirmed else 1.0)
-        east_m, north_m = centre_m = state.weights @ state.means[:, :2]
-        origin = last.point.latitude, last.point.longitude
-        line = Geodesic.WGS84.Direct(*origin, math.degrees(math.atan2(east_m, north_m)), math.hypot(east_m, north_m))
-        state = state.moved(centre_m, _rotation(line["azi2"] - line["azi1"]))
+        centre_m = state.weights @ state.means[:, :2]
+        line = geodesic_from(last.point.latitude, last.point.longitude, *centre_m.tolist())
+        state = state.moved(centre_m, line.turn_deg)
         mean, spread = state.merged()
+        velocity_m_s = mean[2:].tolist()
         point = TrackPoint(
             time_s=fix.time_s,
-            latitude=line["lat2"],
-            longitude=line["lon2"],
+            latitude=line.latitude_deg,
+            longitude=line.longitude_deg,
             covariance_m2=_tuples(spread[:2, :2] + self._shared_error * fix.covariance_m2),
-            speed_m_s=math.hypot(*mean[2:]),
-            course_deg=(math.degrees(math.atan2(*mean[2:])) + 360) % 360,
+            speed_m_s=math.hypot(*velocity_m_s),
+            course_deg=(math.degrees(math.atan2(*velocity_m_s)) + 360) % 360,
             fixes=last.point.fixes + 1,
             speed_sigma_m_s=_speed_sigma_m_s(spread),
         )
@@ -301,14 +301,13 @@ def _is_confirmed(result: LocalizationResult | SampleResult) -> bool:
 
 def _speed_sigma_m_s(covariance: Array) -> float:
     """Return the velocity's standard deviation along its major axis, from the state covariance (4, 4)."""
-    (east, cross), (_, north) = covariance[2:, 2:].tolist()
-    return math.sqrt(max((east + north) / 2 + math.hypot((east - north) / 2, cross), 0.0))
+    return math.sqrt(max(_eigenvalues(covariance[2:, 2:])[1], 0.0))
 
 
 def _seen_from(origin: TrackPoint, latitude: float, longitude: float) -> tuple[Array, Array]:
     """Return a position in metres east and north of `origin`, and the rotation from its local axes to the origin's."""
-    line = Geodesic.WGS84.Inverse(origin.latitude, origin.longitude, latitude, longitude)
-    return _rotation(line["azi1"]) @ [0, line["s12"]], _rotation(line["azi1"] - line["azi2"])
+    line = geodesic_between(origin.latitude, origin.longitude, latitude, longitude)
+    return np.array([line.east_m, line.north_m]), rotation(-line.turn_deg)
 
 
 def _checked(time_s: float, latitude: float, longitude: float, covariance_m2: ArrayLike) -> _Observation:
@@ -318,22 +317,25 @@ def _checked(time_s: float, latitude: float, longitude: float, covariance_m2: Ar
         covariance = np.array(covariance_m2, np.float64)
     except (TypeError, ValueError):
         covariance = np.empty(0)
-    if covariance.shape != (2, 2) or not np.isfinite(covariance).all():
+    if covariance.shape != (2, 2) or not all(map(math.isfinite, covariance.flat)):
         raise CaptureError(
             f"covariance_m2 must be a 2 x 2 matrix of finite numbers (east, north), not {covariance_m2!r}"
         )
     covariance = (covariance + covariance.T) / 2
-    least, greatest = np.linalg.eigvalsh(covariance)
+    least, greatest = _eigenvalues(covariance)
     floor = max(_LEAST_VARIANCE_M2, _LEAST_VARIANCE_RATIO * greatest)
     if least < -floor:
         raise CaptureError(f"covariance_m2 {covariance.tolist()} has a negative variance in one direction")
-    return _Observation(time_s, latitude, longitude, covariance + max(0.0, floor - least) * np.eye(2))
+    if least < floor:
+        covariance += (floor - least) * np.eye(2)
+    return _Observation(time_s, latitude, longitude, covariance)
 
 
-def _rotation(clockwise_deg: float) -> Array:
-    """Return the matrix that rotates an (east, north) vector clockwise."""
-    sine, cosine = math.sin(math.radians(clockwise_deg)), math.cos(math.radians(clockwise_deg))
-    return np.array([[cosine, sine], [-sine, cosine]])
+def _eigenvalues(covariance: Array) -> tuple[float, float]:
+    """Return the least and the greatest variance of a covariance (2, 2) in any direction."""
+    (east, cross), (_, north) = covariance.tolist()
+    mean, radius = (east + north) / 2, math.hypot((east - north) / 2, cross)
+    return mean - radius, mean + radius
 
 
 def _tuples(covariance: Array) -> tuple[tuple[float, float], tuple[float, float]]:

@@ -5,6 +5,7 @@ clock offsets, so no residual reveals it. The error decreases with more referenc
 transmissions from one position.
 """
 
+from collections import Counter
 from collections.abc import Hashable, Sequence
 from typing import Final
 
@@ -52,7 +53,8 @@ def lasting_variances_ns2(
 
 
 def _counts(references: Sequence[Reference], ids: Sequence[str]) -> Floats:
-    return np.array([sum(name in reference.sent_ns for reference in references) for name in ids], np.float64)
+    counts = Counter(name for reference in references for name in reference.sent_ns)
+    return np.array([counts.get(name, 0) for name in ids], np.float64)
 
 
 def _measured_ns2(repeats: Sequence[Reference], ids: Sequence[str]) -> Floats:

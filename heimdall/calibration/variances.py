@@ -17,6 +17,9 @@ _TINY: Final = 1e-12
 _MISSED: Final = 0.05
 """The probability that the true position lies outside a 95 % ellipse."""
 
+_LONGEST_STEP: Final = 4.0
+"""Largest factor by which a step is lengthened. It is exact if an iteration removes a quarter of the error."""
+
 
 class Prior(NamedTuple):
     """An F-distribution prior on a variance. Its heavy tails let enough data override it.
@@ -61,6 +64,27 @@ def rescaled(variances: Floats, squares: Floats, freedom: Floats, expected: floa
     return variances * common * _ALIKE.factor(variances / typical, squares / common, freedom)
 
 
+class Overrelaxation:
+    """Shortens an iteration of variances that creeps towards its fixed point, by lengthening its steps.
+
+    The last two steps of the logarithms show how fast they converge, and so how far they have to go. This is the step
+    length of Barzilai and Borwein (1988).
+    """
+
+    def __init__(self) -> None:
+        self._last: tuple[Floats, Floats] | None = None
+
+    def beyond(self, variances: Floats, better: Floats) -> Floats:
+        """Return the variances for the next iteration, given the present ones and the result of iterating them."""
+        place, step = np.log(variances), np.log(better / variances)
+        last, self._last = self._last, (place, step)
+        if last is None:
+            return better
+        moved, slowed = place - last[0], last[1] - step
+        factor = moved @ slowed / (slowed @ slowed + _TINY)
+        return np.asarray(np.exp(place + np.clip(factor, 1.0, _LONGEST_STEP) * step))
+
+
 def allowance(freedom: Floats) -> Floats:
     """Return the factor by which to inflate estimated variances so that 95 % ellipses keep their coverage.
 
@@ -84,7 +108,7 @@ def own_variances(covariances: Floats) -> Floats:
         return np.zeros(diagonal.shape)
     for _ in range(_SHARING_ROUNDS):
         shares = 1 / variances / np.sum(1 / variances, axis=-1, keepdims=True)
-        with_mean = np.einsum("...rs,...s->...r", covariances, shares)
+        with_mean = (covariances @ shares[..., np.newaxis])[..., 0]
         from_mean = diagonal - 2 * with_mean + np.sum(shares * with_mean, axis=-1, keepdims=True)
         variances = np.maximum(from_mean / np.maximum(1 - shares, _TINY), _TINY)
     return variances

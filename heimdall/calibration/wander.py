@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 import numpy as np
-from scipy import sparse
+from scipy import linalg, sparse
 
 from heimdall.calibration.lines import Lines
 from heimdall.calibration.observations import Indices, Mask, Observations, Scatter
-from heimdall.calibration.variances import Floats, Prior, allowance, own_variances, rescaled
+from heimdall.calibration.variances import Floats, Overrelaxation, Prior, allowance, own_variances, rescaled
 from heimdall.wire.time import NANOSECONDS
 
 MOST_WANDER_PPB: Final = 300.0
@@ -56,6 +56,8 @@ _MOST_KNOTS: Final = 30_000
 This bounds time and memory, together with `_MOST_NUMBERS`, which limits each array to 40 MB.
 """
 _MOST_NUMBERS: Final = 5_000_000
+_CACHED_NUMBERS: Final = 1 << 17
+"""Number of matrix elements that are processed at a time. They take 1 MiB, which fits into the CPU cache."""
 _MOST_ROUNDS: Final = 30
 _SETTLED: Final = 1.05
 """Convergence threshold: the fit stops when no variance changes by more than this factor (2.5 % in sigma)."""
@@ -73,6 +75,27 @@ class _Posterior(NamedTuple):
     means: Floats
     covariances: Floats
     with_next: Floats
+
+    def means_of(self, first: Indices) -> Floats:
+        """Return the means in T intervals, of shape (T, 4, M): each clock's phase and frequency at both ends."""
+        return np.concatenate([self.means[first], self.means[first + 1]], axis=1).reshape(len(first), 4, -1)
+
+    def weighted_covariance(self, weights: Floats, first: Indices | slice, axes: str) -> Floats:
+        """Return the sum of the covariances (M, M) between an interval's four parameters, with symmetric weights.
+
+        Args:
+            weights: shape (T, 4, 4).
+            first: the T intervals.
+            axes: "tmn" for one result per interval, or "mn" for their sum.
+        """
+
+        def total(part: Floats, blocks: Floats) -> Floats:
+            count = blocks.shape[-1] // 2
+            return np.asarray(np.einsum(f"tab,tambn->{axes}", part, blocks[first].reshape(-1, 2, count, 2, count)))
+
+        across = total(weights[:, :2, 2:], self.with_next)
+        at_knots = total(weights[:, :2, :2], self.covariances[:-1]) + total(weights[:, 2:, 2:], self.covariances[1:])
+        return at_knots + across + across.mT
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,24 +120,23 @@ class Wander:
 
     def at(self, times_s: Floats) -> tuple[Floats, Floats]:
         """Return each clock's wander and its variance at the given times, both of shape (times, receivers)."""
-        count = len(self.strengths)
-        chunks = np.array_split(times_s, 1 + len(times_s) * (4 * count) ** 2 // _MOST_NUMBERS)
-        phases_ns, variances_ns2 = zip(*map(self._at, chunks), strict=True)
+        chunks = np.array_split(times_s, 1 + len(times_s) * len(self.strengths) ** 2 // _CACHED_NUMBERS)
+        phases_ns, variances_ns2 = zip(*(self._at(chunk) for chunk in chunks if len(chunk)), strict=True)
         return np.concatenate(phases_ns), np.concatenate(variances_ns2)
 
     def _at(self, times_s: Floats) -> tuple[Floats, Floats]:
         count, moving = len(self.strengths), self.moving
         first = _intervals(self.knots_s, times_s)
         basis = _basis(self.knots_s, first, times_s)
-        means, covariances = _of_intervals(self.posterior, first)
         phases_ns, spread = np.zeros((len(times_s), count)), np.zeros((len(times_s), count, count))
-        phases_ns[:, moving] = np.einsum("ta,tam->tm", basis, means)
-        spread[:, moving[:, np.newaxis], moving] = np.einsum("ta,tambn,tb->tmn", basis, covariances, basis)
+        phases_ns[:, moving] = np.einsum("ta,tam->tm", basis, self.posterior.means_of(first))
+        products = basis[:, :, np.newaxis] * basis[:, np.newaxis]
+        spread[:, moving[:, np.newaxis], moving] = self.posterior.weighted_covariance(products, first, "tmn")
         after_s, before_s = times_s - self.knots_s[first], self.knots_s[first + 1] - times_s
         # What a random walk adds to the cubic: tied at both ends between knots, and at one end outside them.
         nearest_s = np.minimum(after_s, before_s)
         unseen_s3 = np.where(nearest_s < 0, -nearest_s, after_s * before_s / (after_s + before_s)) ** 3 / 3
-        spread += np.multiply.outer(unseen_s3, np.diag(self.strengths))
+        np.einsum("trr->tr", spread)[:] += np.multiply.outer(unseen_s3, self.strengths)
         # Only the part that wander causes depends on the estimate of q; a line has two degrees of freedom.
         of_wander = self.freedom / (self.freedom + 2)
         return phases_ns, own_variances(spread) * (1 + of_wander * (allowance(self.freedom) - 1))
@@ -134,11 +156,13 @@ def fit_wander(seen: Observations, lines: Lines, free: Mask, expected_ppb: float
     design = _design(seen, lines, moving, knots_s, _intervals(knots_s, sent_s))
     off_line_ns, scatter = seen.sent_ns - lines.errors_ns, lines.scatter
     strengths = np.full(seen.receivers, expected_ppb**2)
+    # Each round overwrites the posterior of the last, because these are by far the largest arrays.
+    memory, steps = np.empty((2, len(knots_s), 2 * len(moving), 2 * len(moving))), Overrelaxation()
     for _ in range(_MOST_ROUNDS):
         least = _STIFFEST * scatter.variance_ns2.max() / spacing_s**3
         strengths = np.where(free, np.maximum(np.minimum(strengths, MOST_WANDER_PPB**2), least), _ON_GNSS * least)
         walk = _Walk(knots_s, strengths, moving)
-        blocks = _blocks(seen.normal_matrix(design, scatter.weights), len(knots_s))
+        blocks = _split(seen.normal_matrix(design, scatter.weights), memory)
         gradient = design.T @ (scatter.weights * seen.centred(off_line_ns, scatter.weights))
         posterior = _solve(*walk.added_to(*blocks), gradient.reshape(len(knots_s), -1))
         residuals_ns = seen.centred(off_line_ns - design @ posterior.means.ravel(), scatter.weights)
@@ -146,14 +170,13 @@ def fit_wander(seen: Observations, lines: Lines, free: Mask, expected_ppb: float
         wander = Wander(strengths, freedom, scatter, residuals_ns, moving, knots_s, spacing_s, posterior)
         of_line = 2 * len(moving) / free.sum()
         scatter = seen.rescattered(scatter, residuals_ns, free * (freedom + of_line))
-        strengths = strengths.copy()
-        strengths[free] = rescaled(strengths[free], squares[free], freedom[free], expected_ppb**2, _WANDER)
-        bounded = np.clip(strengths, least, max(least, MOST_WANDER_PPB**2))
-        changes = np.concatenate(
-            [(bounded / wander.strengths)[free], scatter.variance_ns2 / wander.scatter.variance_ns2]
-        )
+        better = rescaled(strengths[free], squares[free], freedom[free], expected_ppb**2, _WANDER)
+        better = np.clip(better, least, max(least, MOST_WANDER_PPB**2))
+        changes = np.concatenate([better / strengths[free], scatter.variance_ns2 / wander.scatter.variance_ns2])
         if np.abs(np.log(changes)).max() < np.log(_SETTLED):
             break
+        strengths = strengths.copy()
+        strengths[free] = steps.beyond(strengths[free], better)
     return wander
 
 
@@ -176,10 +199,13 @@ class _Walk:
 
     def added_to(self, diagonal: Floats, upper: Floats) -> tuple[Floats, Floats]:
         """Add the prior's precision to the blocks of a normal matrix in place, and return the blocks."""
-        coupling = (self._own.T @ self._own)[np.newaxis]
-        diagonal[:-1] += np.kron(self._bending[:, :2, :2], coupling)
-        diagonal[1:] += np.kron(self._bending[:, 2:, 2:], coupling)
-        upper += np.kron(self._bending[:, :2, 2:], coupling)
+        coupling, at_knots = self._own.T @ self._own, np.zeros((len(diagonal), 2, 2))
+        at_knots[:-1] += self._bending[:, :2, :2]
+        at_knots[1:] += self._bending[:, 2:, 2:]
+        for blocks, bending in ((diagonal, at_knots), (upper, self._bending[:, :2, 2:])):
+            quarters = blocks.reshape(-1, 2, len(coupling), 2, len(coupling))
+            for row, column in np.ndindex(2, 2):
+                quarters[:, row, :, column] += np.multiply.outer(bending[:, row, column], coupling)
         return diagonal, upper
 
     def evidence(self, posterior: _Posterior) -> tuple[Floats, Floats]:
@@ -187,10 +213,9 @@ class _Walk:
 
         These are the fitted wander's sum of squares, normalised by the current q, and its degrees of freedom.
         """
-        means, covariances = _of_intervals(posterior, np.arange(len(self._bending)))
-        fitted = np.einsum("kam,kan->mn", means, self._bending @ means)
-        uncertain = np.einsum("kab,kambn->mn", self._bending, covariances)
-        squares, unknown = (np.einsum("rm,mn,rn->r", self._own, moment, self._own) for moment in (fitted, uncertain))
+        own_means = posterior.means_of(np.arange(len(self._bending))) @ self._own.T
+        squares = np.einsum("kar,kar->r", own_means, self._bending @ own_means)
+        unknown = np.vecdot(self._own @ posterior.weighted_covariance(self._bending, slice(None), "mn"), self._own)
         return np.maximum(squares, 0), np.maximum(2 * len(self._bending) * (1 - self._shares) - unknown, 0)
 
 
@@ -242,41 +267,47 @@ def _design(seen: Observations, lines: Lines, moving: Indices, knots_s: Floats, 
     return sparse.csr_array((values.ravel(), (np.repeat(rows, 4), columns.ravel())), shape)
 
 
-def _blocks(normal: sparse.csr_array, knots: int) -> tuple[Floats, Floats]:
-    """Split a block-tridiagonal matrix into its diagonal and superdiagonal blocks."""
-    size, entries = normal.shape[0] // knots, normal.tocoo()
-    (knot, row), (other, column) = np.divmod(entries.row, size), np.divmod(entries.col, size)
-    blocks, kept = np.zeros((2, knots, size, size)), other >= knot
-    blocks[(other - knot)[kept], knot[kept], row[kept], column[kept]] = entries.data[kept]
+def _split(normal: sparse.csr_array, blocks: Floats) -> tuple[Floats, Floats]:
+    """Split a block-tridiagonal matrix into its diagonal and superdiagonal blocks, using the memory of `blocks`."""
+    _, knots, size, _ = blocks.shape
+    blocks.fill(0.0)
+    step = size * max(1, _CACHED_NUMBERS // size**2)
+    for first in range(0, knots * size, step):
+        entries = normal[first : first + step].tocoo()
+        row, (other, column) = entries.row + first, np.divmod(entries.col, size)
+        ahead = other - row // size
+        kept = ahead >= 0
+        blocks.reshape(2, -1, size)[ahead[kept], row[kept], column[kept]] = entries.data[kept]
     return blocks[0], blocks[1, :-1]
 
 
 def _solve(diagonal: Floats, upper: Floats, gradient: Floats) -> _Posterior:
-    """Solve a block-tridiagonal system by elimination, and compute the tridiagonal blocks of its inverse."""
-    covariances, means = diagonal * (1 + _RIDGE * np.eye(diagonal.shape[1])), gradient.copy()
-    gains, with_next = np.empty_like(upper), np.empty_like(upper)
+    """Solve a block-tridiagonal system by elimination, and overwrite its blocks with those of its inverse."""
+    means = gradient.copy()
+    np.einsum("kii->ki", diagonal)[:] *= 1 + _RIDGE
+    # Forwards, `diagonal` becomes each knot's covariance given the next, and `upper` the gain from that one.
     for knot in range(len(diagonal)):
-        if knot:
-            gains[knot - 1] = covariances[knot - 1] @ upper[knot - 1]
-            covariances[knot] -= upper[knot - 1].T @ gains[knot - 1]
-            means[knot] -= upper[knot - 1].T @ means[knot - 1]
-        covariances[knot] = np.linalg.inv(covariances[knot])
-        means[knot] = covariances[knot] @ means[knot]
+        diagonal[knot] = _inverse(diagonal[knot])
+        if knot < len(upper):
+            gain = diagonal[knot] @ upper[knot]
+            diagonal[knot + 1] -= upper[knot].T @ gain
+            means[knot + 1] -= gain.T @ means[knot]
+            upper[knot] = gain
+        means[knot] = diagonal[knot] @ means[knot]
     for knot in reversed(range(len(upper))):
-        means[knot] -= gains[knot] @ means[knot + 1]
-        with_next[knot] = -gains[knot] @ covariances[knot + 1]
-        covariances[knot] -= with_next[knot] @ gains[knot].T
-    return _Posterior(means, covariances, with_next)
+        means[knot] -= upper[knot] @ means[knot + 1]
+        with_next = -upper[knot] @ diagonal[knot + 1]
+        diagonal[knot] -= with_next @ upper[knot].T
+        upper[knot] = with_next
+    return _Posterior(means, diagonal, upper)
 
 
-def _of_intervals(posterior: _Posterior, first: Indices) -> tuple[Floats, Floats]:
-    """Return the posterior means and covariances of the clock parameters for T spline intervals.
-
-    Each of the M clocks has four parameters per interval: its phase and frequency at both ends. The means have shape
-    (T, 4, M), and the covariances (T, 4, M, 4, M).
-    """
-    means, covariances, with_next = posterior
-    across, count = with_next[first], means.shape[1] // 2
-    joint = np.block([[covariances[first], across], [across.swapaxes(1, 2), covariances[first + 1]]])
-    both = np.concatenate([means[first], means[first + 1]], axis=1)
-    return both.reshape(-1, 4, count), joint.reshape(-1, 4, count, 4, count)
+def _inverse(matrix: Floats) -> Floats:
+    """Invert a symmetric matrix. Cholesky's method is twice as fast, but fails if rounding has made it indefinite."""
+    factor, has_failed = linalg.lapack.dpotrf(matrix.T)
+    if has_failed:
+        return np.linalg.inv(matrix)
+    triangle = linalg.lapack.dpotri(factor, overwrite_c=True)[0]
+    inverse: Floats = triangle + triangle.T
+    np.fill_diagonal(inverse, triangle.diagonal())
+    return inverse

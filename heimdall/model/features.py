@@ -104,13 +104,16 @@ class FeaturePlan:
         swapped = misplaced_receivers(capture.receivers)
         if len(swapped) > max(spare, 0):
             raise ReceiverMismatch("; ".join(f"{capture.receivers[at].id}: {why}" for at, why in swapped.items()))
-        if self.uses_arrivals and _is_all_constant(capture.samples):
-            raise NoCommonSignal(_ALL_ZERO)  # A squelched channel is just quiet, so a stream of them must go on.
-        # The other contracts find the receivers without a signal later, by its time of arrival or its SNR.
-        if capture.samples.size and not self.uses_arrivals and (dead := dead_channels(capture.samples)):
-            if len(dead) == len(capture.samples) and not capture.samples[:, 0].any():
+        dead = _constant_channels(capture.samples)
+        if dead and len(dead) == len(capture.samples):
+            if self.uses_arrivals:
+                raise NoCommonSignal(_ALL_ZERO)  # A squelched channel is just quiet, so a stream of them must go on.
+            if not capture.samples[:, 0].any():
                 raise MalformedIq(_ALL_ZERO)
-            if not self._contract.needs_signals and len(left_out := dict.fromkeys(dead, _DEAD) | swapped) <= spare:
+        # The other contracts find the receivers without a signal later, by its time of arrival or its SNR.
+        if dead and not (self.uses_arrivals or self._contract.needs_signals):
+            left_out = dict.fromkeys(dead, _DEAD) | swapped
+            if len(left_out) <= spare:
                 return self._item(capture, left_out, tuple(swapped))
         return self._item(capture, swapped, tuple(swapped))
 
@@ -302,8 +305,6 @@ def _identities(
     return np.array(known, dtype=np.int64)
 
 
-def _is_all_constant(samples: object) -> bool:
-    """Return whether samples in memory never change. The first receiver's first two decide nearly every job."""
-    if not isinstance(samples, np.ndarray) or samples.shape[1] <= 1 or samples[0, 0] != samples[0, 1]:
-        return False
-    return len(dead_channels(samples)) == len(samples)
+def _constant_channels(samples: object) -> tuple[int, ...]:
+    """Return the channels that never change. Streamed samples are not read for that, and timestamps have none."""
+    return dead_channels(samples) if isinstance(samples, np.ndarray) and samples.size else ()

@@ -15,7 +15,8 @@ from heimdall.dsp.arrival.recordings import AlignedRecordings
 from heimdall.dsp.arrival.searching.comparison import SearchSpec
 from heimdall.dsp.arrival.searching.fading import Company
 from heimdall.dsp.arrival.searching.faults import Fault
-from heimdall.dsp.arrival.searching.search import FoundSignal, find_signal
+from heimdall.dsp.arrival.searching.found import FoundSignal
+from heimdall.dsp.arrival.searching.search import find_signal
 from heimdall.dsp.arrival.searching.segments import Jump
 from heimdall.dsp.arrival.spec import ArrivalSpec, Band
 from heimdall.dsp.progress import report_progress
@@ -193,6 +194,7 @@ def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) ->
         max_lag_s=max_lag_s,
         likely_lag_s=max_lag_s - unlikely_s,
         max_offset_hz=_max_offset_hz(timing, job.center_frequency_hz),
+        clock_sigmas_s=tuple(clock_sigma_ns(receiver, timing) / _NS for receiver in job.receivers),
         false_alarm=timing.false_alarm,
         windows=job.windows,
         centre_hz=job.center_frequency_hz or 0.0,

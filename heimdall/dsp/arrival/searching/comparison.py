@@ -106,6 +106,7 @@ class SearchSpec:
         max_lag_s: largest difference between two arrivals, after known clock errors are removed.
         likely_lag_s: the same with only those echoes that are plausible for the network's size.
         max_offset_hz: largest frequency offset between two receivers.
+        clock_sigmas_s: the standard deviation of each receiver's clock. Noise far below it need not be averaged out.
         false_alarm: probability, per receiver, that noise is mistaken for the signal.
         windows: number of time windows in the job, which share its computation budget.
         centre_hz: the radio frequency of the baseband's centre, or 0 if unknown.
@@ -118,6 +119,7 @@ class SearchSpec:
     max_lag_s: float
     likely_lag_s: float
     max_offset_hz: float
+    clock_sigmas_s: tuple[float, ...]
     false_alarm: float = FALSE_ALARM
     windows: int = 1
     centre_hz: float = 0.0

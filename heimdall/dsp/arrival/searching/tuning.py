@@ -4,6 +4,7 @@ A short section of a signal has a speckled magnitude spectrum, which each receiv
 magnitude depends on neither delay nor phase, so one correlation along frequency finds each offset.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 import numpy as np
@@ -30,6 +31,9 @@ _SIGMAS: Final = 6.0
 Noise exceeds it with a probability of 10⁻⁹ at each offset. A search over 16,000 offsets therefore gives a false alarm
 in about one case of 60,000.
 """
+
+Spectra = Callable[[Span, int], Levels]
+"""`frame_spectra` of one set of recordings."""
 
 
 def frame_spectra(recordings: AlignedRecordings, span: Span, middle: int) -> Levels:

@@ -20,11 +20,9 @@ def pooled_power(iq: NDArray[np.complex64], window: NDArray[np.float32], hop: in
         hop: the number of samples from one frame to the next.
         pooled: the number of consecutive frames whose power is summed into a row.
     """
-    n_fft, for_both_parts = len(window), window.repeat(2)
-    rows = ((iq.shape[1] - n_fft) // hop + 1) // pooled
-    windowed = np.empty((len(iq), rows * pooled, 2 * n_fft), np.float32)
-    for samples, out in zip(iq, windowed, strict=True):
-        np.multiply(frames_of(samples, n_fft, hop)[: len(out)].view(np.float32), for_both_parts, out=out)
+    n_fft, frames = len(window), frames_of(iq, len(window), hop)
+    rows = frames.shape[1] // pooled
+    windowed = np.multiply(frames[:, : rows * pooled].view(np.float32), window.repeat(2), order="C")
     spectra = scipy.fft.fft(windowed.view(np.complex64), overwrite_x=True)
     if pooled == 1:
         magnitude: NDArray[np.float32] = np.abs(spectra)

@@ -16,7 +16,7 @@ from heimdall.dsp.arrival.searching.comparison import SearchSpec
 from heimdall.dsp.arrival.searching.fading import Company
 from heimdall.dsp.arrival.searching.faults import Fault
 from heimdall.dsp.arrival.searching.found import FoundSignal
-from heimdall.dsp.arrival.searching.search import find_signal
+from heimdall.dsp.arrival.searching.search import find_signals
 from heimdall.dsp.arrival.searching.segments import Jump
 from heimdall.dsp.arrival.spec import ArrivalSpec, Band
 from heimdall.dsp.progress import report_progress
@@ -107,14 +107,16 @@ def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalM
     spec = None if timing.searches else timing.spec
     alike: dict[tuple[tuple[int, ...], float], list[int]] = defaultdict(list)
     found: dict[int, FoundSignal] = {}
+    searches: dict[int, tuple[AlignedRecordings, SearchSpec]] = {}
     chosen = [_bands(job, timing) for job in jobs]
     for index, (job, (bands, source)) in enumerate(zip(jobs, chosen, strict=True)):
         if spec is None or source == "stated":
-            found[index] = _searched(job, timing, bands)
+            searches[index] = _search_of(job, timing, bands)
         elif job.samples.size > _TOGETHER_SAMPLES or _needs_aligning(job.receivers, spec):
             found[index] = _in_parts(job, spec)
         else:
             alike[job.samples.shape, job.sample_rate_hz].append(index)
+    found.update(zip(searches, _searched(list(searches.values())), strict=True))
     for ((count, length), rate), indices in alike.items():
         assert spec is not None
         step = _TOGETHER_SAMPLES // (count * length)
@@ -186,7 +188,7 @@ def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str
     return ((max(stated[0], -job.sample_rate_hz / 2), min(stated[1], job.sample_rate_hz / 2)),), "stated"
 
 
-def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) -> FoundSignal:
+def _search_of(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) -> tuple[AlignedRecordings, SearchSpec]:
     max_lag_s = _max_lag_s(timing, job.receivers, job.center_frequency_hz, job.transmitter)
     unlikely_s = max(_ECHO_S - ECHO_BASELINES * _crossing_s(job.receivers), 0.0) if timing.max_lag_s == "auto" else 0.0
     spec = SearchSpec(
@@ -202,9 +204,12 @@ def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) ->
         may_fly=stated_propagation(job.transmitter) == "line_of_sight",
         may_loop=job.may_loop,
     )
-    recordings = AlignedRecordings.aligned(job.samples, job.sample_rate_hz, np.array(_time_errors_s(job.receivers)))
+    return AlignedRecordings.aligned(job.samples, job.sample_rate_hz, np.array(_time_errors_s(job.receivers))), spec
+
+
+def _searched(searches: Sequence[tuple[AlignedRecordings, SearchSpec]]) -> list[FoundSignal]:
     try:
-        return find_signal(recordings, spec)
+        return find_signals(searches)
     except OverflowError as error:
         raise NonFiniteIq(
             "the power of the samples overflows: they lie far beyond full scale (±1). Check that the datatype is "

@@ -4,7 +4,6 @@ Delays must refer to the time of the first sample, and warnings must give the ri
 """
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -125,9 +124,9 @@ def test_low_coherence_between_two_receivers_reveals_a_second_transmitter(betwee
     With one transmitter, the coherence between two receivers is at least the product of their coherences with the
     reference receiver.
     """
-    coherence = np.tile(np.array([[1, 0.7, 0.7], [0.7, 1, between], [0.7, between, 1]], complex), (8, 1, 1))
-    spectra = SimpleNamespace(coherence=coherence, values=np.full(8, 200.0))
-    assert has_second_transmitter(spectra, np.ones((3, 3)), np.ones((8, 3, 3))) == is_second
+    coherence = np.tile(np.array([[1, 0.7, 0.7], [0.7, 1, between], [0.7, between, 1]], complex), (8, 1, 1, 1))
+    ones = np.ones((1, 3, 3))
+    assert has_second_transmitter(coherence, np.full((8, 1), 200.0), ones, ones) == [is_second]
 
 
 @pytest.mark.parametrize(

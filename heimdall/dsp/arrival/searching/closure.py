@@ -11,7 +11,6 @@ import numpy as np
 
 from heimdall.dsp.arrival.bins import TINY, Floats
 from heimdall.dsp.arrival.searching.cells import MAX_SNR, Complexes
-from heimdall.dsp.arrival.searching.cross_spectra import CrossSpectra
 
 _CHI2_PER_GROUP: Final = 2
 _CHI2_MARGIN: Final = 20
@@ -55,34 +54,33 @@ false alarm in fewer than 1 of 1,000 tests.
 """
 
 
-def has_second_transmitter(spectra: CrossSpectra, misfit: Floats, weight: Floats) -> bool:
-    """Return whether the coherences between receivers are inconsistent with a single transmitter.
+def has_second_transmitter(coherence: Complexes, values: Floats, misfit: Floats, mean_weight: Floats) -> list[bool]:
+    """Return for each signal whether the coherences between receivers are inconsistent with a single transmitter.
 
     Real receivers have small closure phases even with one transmitter. A small closure phase therefore counts only if a
     pair's phase also ripples across frequency.
 
     Args:
-        misfit: reduced χ² of each pair's straight-line phase fit, of shape (receivers, receivers).
-        weight: inverse variance of each phase, of shape (groups, receivers, receivers).
+        coherence: shape (groups, signals, receivers, receivers).
+        values: the number of independent values behind the coherences, of shape (groups, signals).
+        misfit: reduced χ² of each pair's straight-line phase fit, of shape (signals, receivers, receivers).
+        mean_weight: inverse variance of each pair's phase, averaged over the groups, of the same shape.
     """
-    triangles, groups = closure_statistics(spectra.coherence, spectra.values), len(spectra.values)
+    triangles, groups = closure_statistics(coherence, values), len(values)
     # If the reference has two signals, and two receivers each have a different one, their coherence is too low.
     testable = triangles.least_score > _SCORE_PER_GROUP * groups + _SCORE_MARGIN
-    if np.count_nonzero(testable & (triangles.score < _APART * triangles.least_score)):
-        return True
+    apart = testable & (triangles.score < _APART * triangles.least_score)
     significant = triangles.chi2 > _CHI2_PER_GROUP * groups + _CHI2_MARGIN
-    if not np.count_nonzero(significant):
-        return False
     large = triangles.phase_rad2 > _MIN_CLOSURE_RAD**2
-    ripple_rad2 = (misfit - _CHANCE_MISFIT) / weight.mean(axis=0)
-    rippled = np.maximum(ripple_rad2[0, 1:], ripple_rad2[1:, 1:]) > _MIN_RIPPLE_RAD**2
-    return bool((significant & (large | rippled)).any())
+    ripple_rad2 = (misfit - _CHANCE_MISFIT) / mean_weight
+    rippled = np.maximum(ripple_rad2[:, :1, 1:], ripple_rad2[:, 1:, 1:]) > _MIN_RIPPLE_RAD**2
+    return list((apart | (significant & (large | rippled))).any(axis=(1, 2)).tolist())
 
 
 class Triangles(NamedTuple):
     """Closure statistics for each triangle of the reference a and two other receivers b and c.
 
-    Each array covers all frequency groups, and has shape (receivers - 1, receivers - 1).
+    Each array covers all frequency groups, and has shape (signals, receivers - 1, receivers - 1).
 
     Attributes:
         chi2: χ² of the closure's imaginary part.
@@ -98,14 +96,11 @@ class Triangles(NamedTuple):
 
 
 def closure_statistics(coherence: Complexes, values: Floats) -> Triangles:
-    """Compute closure statistics from coherences of shape (groups, receivers, receivers).
-
-    `values` is the number of independent values behind each group's coherences.
-    """
-    values = values[:, None, None]
-    closure = coherence[:, 0, 1:, None] * coherence[:, 1:, 1:] * coherence[:, None, 1:, 0]
+    """Compute closure statistics. The arguments are those of `has_second_transmitter`."""
+    values = values[..., None, None]
+    closure = coherence[..., 0, 1:, None] * coherence[..., 1:, 1:] * coherence[..., None, 1:, 0]
     square = np.square(np.abs(coherence))
-    first, second, between = square[:, 0, 1:, None], square[:, None, 0, 1:], square[:, 1:, 1:]
+    first, second, between = square[..., 0, 1:, None], square[..., :1, 1:], square[..., 1:, 1:]
     both = first * second
 
     # Chance gives the closure an imaginary part only as far as the three's matrix of coherences has full rank, hence

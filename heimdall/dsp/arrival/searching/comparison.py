@@ -9,7 +9,7 @@ import scipy.fft
 
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, Span, around
 from heimdall.dsp.arrival.searching.ambiguity import Ambiguity, Detection
-from heimdall.dsp.arrival.searching.delays import Delays, measure_delays
+from heimdall.dsp.arrival.searching.delays import Delays, Detected, measure_delays
 from heimdall.dsp.arrival.searching.survey import NEEDED, Proposal
 from heimdall.dsp.arrival.spec import FALSE_ALARM, Band
 
@@ -223,7 +223,7 @@ class Comparison:
         """Measure the delays of a detected signal. Return None if there are too few receivers or samples."""
         if detection.count < NEEDED:
             return None
-        return measure_delays(self._recordings, part, proposal.bands, detection)
+        return measure_delays([Detected(self._recordings, part, proposal.bands, detection)])[0]
 
     def zoomed(
         self, proposal: Proposal, part: Span, detection: Detection, delays: Delays

@@ -4,8 +4,12 @@ See "Delay and its sigma" in docs/methods.md.
 """
 
 import math
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
+
+import numpy as np
 
 from heimdall.dsp.arrival.bins import Floats
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Span
@@ -13,7 +17,7 @@ from heimdall.dsp.arrival.searching.ambiguity import Detection
 from heimdall.dsp.arrival.searching.closure import has_second_transmitter
 from heimdall.dsp.arrival.searching.cross_spectra import BlockLags, CrossSpectra, cross_spectra
 from heimdall.dsp.arrival.searching.echoes import echo_variances
-from heimdall.dsp.arrival.searching.pair_fit import fit_pairs
+from heimdall.dsp.arrival.searching.pair_fit import PairFit, fit_pairs
 from heimdall.dsp.arrival.spec import Band
 
 _LINEAR_CYCLES: Final = 0.05
@@ -73,35 +77,66 @@ class Delays:
         return self.noise_s2 + self.bias_s2 + self.ambiguity_s2
 
 
-def measure_delays(
-    recordings: AlignedRecordings, span: Span, bands: tuple[Band, ...], found: Detection
-) -> Delays | None:
-    """Measure precise delays at the receivers that detect a signal, of which there must be at least three.
+class Detected(NamedTuple):
+    """A signal that at least three receivers have detected in some bands and a span of their recordings."""
 
-    Return None if they have too few samples in common.
+    recordings: AlignedRecordings
+    span: Span
+    bands: tuple[Band, ...]
+    found: Detection
+
+    @property
+    def rows(self) -> list[int]:
+        """The receivers that detect the signal, with the reference first."""
+        reference = self.found.reference
+        return [reference, *(row for row in self.found.heard.nonzero()[0].tolist() if row != reference)]
+
+
+def measure_delays(signals: Sequence[Detected]) -> list[Delays | None]:
+    """Measure the precise delays of several signals, or None where the receivers have too few samples in common.
+
+    The signals are fitted together, which spreads numpy's overhead. No result depends on another.
     """
-    rows = [found.reference, *(row for row in found.heard.nonzero()[0].tolist() if row != found.reference)]
+    measured: dict[int, Delays | None] = {}
+    pending = dict(enumerate(signals))
     for _ in range(_PASSES):
-        spectra = cross_spectra(recordings, span, bands, found, rows)
-        if spectra is None:
-            return None
-        delays = _fitted(spectra, rows, found)
-        # A residual frequency offset shifts the spectrum, whose slopes then look like weak multipath.
-        if spectra.moved < _LINEAR_CYCLES and not 0 < delays.echo_s * (bands[-1][1] - bands[0][0]) < spectra.moved:
+        spectra = {index: cross_spectra(*signal, signal.rows) for index, signal in pending.items()}
+        measured |= dict.fromkeys(pending)
+        unsettled = {}
+        for index, (own, fit, is_mixed) in _fitted({index: own for index, own in spectra.items() if own}).items():
+            signal = pending[index]
+            delays = measured[index] = _delays(signal, own, fit, second_transmitter=is_mixed)
+            # A residual frequency offset shifts the spectrum, whose slopes then look like weak multipath.
+            echo_cycles = delays.echo_s * (signal.bands[-1][1] - signal.bands[0][0])
+            if not own.moved < _LINEAR_CYCLES or 0 < echo_cycles < own.moved:
+                unsettled[index] = signal._replace(found=signal.found.moved(delays.rows, own.lag_s, own.offset_hz))
+        if not (pending := unsettled):
             break
-        found = found.moved(rows, spectra.lag_s, spectra.offset_hz)
-    return delays
+    return [measured[index] for index in range(len(signals))]
 
 
-def _fitted(spectra: CrossSpectra, rows: list[int], found: Detection) -> Delays:
-    fit = fit_pairs(
-        spectra.coherence,
-        spectra.log_amplitude,
-        spectra.values,
-        spectra.frequency_hz,
-        spectra.coupling,
-        spectra.scatter_s2,
-    )
+def _fitted(spectra: Mapping[int, CrossSpectra]) -> dict[int, tuple[CrossSpectra, PairFit, bool]]:
+    """Return each signal's cross-spectra with their fit, and whether they show a second transmitter."""
+    by_shape: dict[tuple[int, ...], list[int]] = defaultdict(list)
+    for index, own in spectra.items():
+        by_shape[own.coherence.shape].append(index)
+    fitted: dict[int, tuple[CrossSpectra, PairFit, bool]] = {}
+    for indices in by_shape.values():
+        alike = [spectra[index] for index in indices]
+        by_group = zip(
+            *((own.coherence, own.log_amplitude, own.values, own.frequency_hz) for own in alike), strict=True
+        )
+        coherence, log_amplitude, values, frequency_hz = (np.array(each).swapaxes(0, 1).copy() for each in by_group)
+        coupling, scatter_s2 = np.array([own.coupling for own in alike]), np.array([own.scatter_s2 for own in alike])
+        fits = fit_pairs(coherence, log_amplitude, values, frequency_hz, coupling=coupling, scatter_s2=scatter_s2)
+        misfit, mean_weight = np.array([fit.misfit for fit in fits]), np.array([fit.mean_weight for fit in fits])
+        are_mixed = has_second_transmitter(coherence, values, misfit, mean_weight)
+        fitted.update(zip(indices, zip(alike, fits, are_mixed, strict=True), strict=True))
+    return fitted
+
+
+def _delays(signal: Detected, spectra: CrossSpectra, fit: PairFit, *, second_transmitter: bool) -> Delays:
+    rows = signal.rows
     tilt_variance_s2, multipath_s2 = echo_variances(fit.tilt_s, fit.tilt_s2)
     coherent = (fit.third_weight > _COHERENT).nonzero()[0].tolist() or [0, len(fit.third_weight) - 1]
     drift_s2 = spectra.drift_s2.copy()
@@ -112,12 +147,12 @@ def _fitted(spectra: CrossSpectra, rows: list[int], found: Detection) -> Delays:
         noise_s2=fit.noise_s2,
         bias_s2=multipath_s2 + drift_s2,
         drift_s2=drift_s2,
-        ambiguity_s2=found.ambiguity_s2.take(rows),
+        ambiguity_s2=signal.found.ambiguity_s2.take(rows),
         tilt_s=fit.tilt_s,
         offset_hz=spectra.offset_hz,
         coherence=fit.coherence,
         echo_s=math.sqrt(tilt_variance_s2),
-        second_transmitter=has_second_transmitter(spectra, fit.misfit, fit.weight),
+        second_transmitter=second_transmitter,
         band=(spectra.low_hz + coherent[0] * spectra.group_hz, spectra.low_hz + (coherent[-1] + 1) * spectra.group_hz),
         change=spectra.change,
         blocks=spectra.blocks,

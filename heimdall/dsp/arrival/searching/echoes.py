@@ -10,6 +10,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.dsp.arrival.bins import TINY, Floats, chi2_about_mean
+from heimdall.dsp.arrival.searching.cells import Indices
 from heimdall.dsp.arrival.searching.line_fit import LineFit
 
 _CHANCE_SIGMAS: Final = 2
@@ -50,32 +51,35 @@ so this multiple of the slope's noise variance is subtracted first.
 """
 
 
-def own_tilt_variances(relative: Floats, noise_s2: Floats, hub: int) -> Floats:
-    """Return each receiver's own contribution to the variance of its spectral tilt (amplitude slope).
+def own_tilt_variances(relative: Floats, noise_s2: Floats, hub: Indices) -> Floats:
+    """Return each receiver's own contribution to the variance of its spectral tilt, of shape (signals, receivers).
 
     Tilts are measured against the best receiver, `hub`, so the input variances include that receiver's noise too.
     """
-    own: Floats = np.maximum(relative - noise_s2[hub], noise_s2)
-    own[hub] = noise_s2[hub]
+    signal = np.arange(len(hub))
+    of_hub_s2 = noise_s2[signal, hub]
+    own: Floats = np.maximum(relative - of_hub_s2[:, None], noise_s2)
+    own[signal, hub] = of_hub_s2
     return own
 
 
 def tilts(
-    log_amplitude: Floats, frequency_hz: Floats, magnitude: Floats, weight: Floats, best: list[int]
+    log_amplitude: Floats, frequency_hz: Floats, magnitude: Floats, weight: Floats, best: Indices
 ) -> tuple[Floats, Floats]:
     """Return each receiver's spectral tilt relative to the best receiver, and the variance of that tilt.
 
     The tilt is the slope of log amplitude against angular frequency. The best receiver's amplitude is derived from its
     cross-spectra with two others, because its own power spectrum would include its noise. The noise of those two
-    receivers lowers the weights of the fit.
+    receivers lowers the weights of the fit. The shapes are as in `fit_pairs`, and `best` has the shape (3, signals).
     """
-    a, b, c = best
-    level = np.log(magnitude[:, a] + TINY)
-    level[:, a] = level[:, b] + level[:, c] - np.log(magnitude[:, b, c] + TINY)
+    signal, (a, b, c) = np.arange(best.shape[1]), best
+    with_hub, between = magnitude[:, signal, a], magnitude[:, signal, b, c]
+    level = np.log(with_hub + TINY)
+    level[:, signal, a] = level[:, signal, b] + level[:, signal, c] - np.log(between + TINY)
     level += log_amplitude
-    helper = np.where(np.arange(level.shape[1]) == c, magnitude[:, a, b, None], magnitude[:, b, c, None])
-    line = LineFit.of(weight[:, a] * np.square(helper) + TINY, frequency_hz)
-    return line.slope(level - level[:, a, None]), line.variance
+    helper = np.where(np.arange(level.shape[-1]) == c[:, None], with_hub[:, signal, b, None], between[..., None])
+    line = LineFit.of(weight[:, signal, a] * np.square(helper) + TINY, frequency_hz)
+    return line.slope(level - level[:, signal, a, None]), line.variance
 
 
 def echo_variances(tilt_s: Floats, noise_s2: Floats) -> tuple[float, Floats]:

@@ -23,8 +23,8 @@ class LineFit:
 
     @classmethod
     def of(cls, weight: Floats, frequency_hz: Floats) -> "LineFit":
-        """Set up a fit with the given weights. The first axis of `weight` corresponds to `frequency_hz`."""
-        omega = (2 * np.pi * (frequency_hz - frequency_hz[0])).reshape(-1, *[1] * (weight.ndim - 1))
+        """Set up a fit with the given weights, whose first two axes are those of `frequency_hz`."""
+        omega = (2 * np.pi * (frequency_hz - frequency_hz[0])).reshape(*frequency_hz.shape, *[1] * (weight.ndim - 2))
         lever = omega - (weight * omega).sum(axis=0) / weight.sum(axis=0)
         return cls(weight, lever, 1 / ((weight * lever * lever).sum(axis=0) + TINY))
 

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from heimdall.dsp.arrival.bins import TINY, Floats
-from heimdall.dsp.arrival.searching.cells import MAX_SNR, Complexes
+from heimdall.dsp.arrival.searching.cells import MAX_SNR, Complexes, Indices
 from heimdall.dsp.arrival.searching.echoes import own_tilt_variances, tilts
 from heimdall.dsp.arrival.searching.line_fit import LineFit
 
@@ -55,8 +55,8 @@ class PairFit(NamedTuple):
         tilt_s: the slope of each log amplitude over the angular frequency, relative to the hub's (H,).
         tilt_s2: each receiver's own part of that slope's variance (H,).
         coherence: each receiver's coherence with the hub over the whole band (H,).
-        third_weight: `weight` for the hub and the third best receiver (J,).
-        weight: the reciprocal variance of each pair's phase (J, H, H).
+        third_weight: the reciprocal variance of the phase between the hub and the third best receiver (J,).
+        mean_weight: the reciprocal variance of each pair's phase, averaged over the groups (H, H).
         misfit: χ² per degree of freedom of each pair's line (H, H).
     """
 
@@ -66,21 +66,23 @@ class PairFit(NamedTuple):
     tilt_s2: Floats
     coherence: Floats
     third_weight: Floats
-    weight: Floats
+    mean_weight: Floats
     misfit: Floats
 
 
-def fit_pairs(  # noqa: PLR0913, PLR0917
+def fit_pairs(  # noqa: PLR0913
     coherence: Complexes,
     log_amplitude: Floats,
     values: Floats,
     frequency_hz: Floats,
+    *,
     coupling: Floats,
     scatter_s2: Floats,
-) -> PairFit:
+) -> list[PairFit]:
     """Estimate lag corrections and variances from the phase slopes of all pairs of three or more receivers.
 
-    The arguments are the attributes of `CrossSpectra` with the same names.
+    Several signals are fitted at once, which spreads numpy's overhead. No fit depends on another. The arguments are the
+    attributes of `CrossSpectra` with the same names, with an axis for the signals after that of the groups.
     """
     magnitude = np.abs(coherence)
     direction = coherence / (magnitude + TINY)
@@ -91,27 +93,33 @@ def fit_pairs(  # noqa: PLR0913, PLR0917
     misfit = LineFit(weight, pairs.lever, pairs.variance).misfit(direction.imag, slope)
     variance = pairs.variance * np.maximum(misfit - _MISFIT_ALLOWANCE, 1.0)
     precision = 1 / variance
-    np.fill_diagonal(precision, 0.0)
-    best = (-precision.sum(axis=0)).argsort(kind="stable")[:3].tolist()
+    np.einsum("sii->si", precision)[:] = 0.0
+    best = (-precision.sum(axis=1)).argsort(kind="stable")[:, :3].T
     step_s = _least_squares(-slope, precision)
+    noise_s2 = _own_variances(_widened(variance, coupling, scatter_s2), best) + np.square(_STEP_ERROR * step_s)
     tilt_s, tilt_s2 = tilts(log_amplitude, frequency_hz, magnitude, weight, best)
-    return PairFit(
-        step_s=step_s,
-        noise_s2=_own_variances(_widened(variance, coupling, scatter_s2), best) + np.square(_STEP_ERROR * step_s),
-        tilt_s=tilt_s,
-        tilt_s2=own_tilt_variances(tilt_s2, _own_variances(variance, best), best[0]),
-        coherence=_band_coherence(coherence, log_amplitude, best[0]),
-        third_weight=weight[:, best[0], best[2]],
-        weight=weight,
-        misfit=misfit,
-    )
+    tilt_s2 = own_tilt_variances(tilt_s2, _own_variances(variance, best), best[0])
+    in_band, mean_weight = _band_coherence(coherence, log_amplitude, best[0]), weight.sum(axis=0) / len(weight)
+    return [
+        PairFit(
+            step_s=step_s[signal],
+            noise_s2=noise_s2[signal],
+            tilt_s=tilt_s[signal],
+            tilt_s2=tilt_s2[signal],
+            coherence=in_band[signal],
+            third_weight=weight[:, signal, hub, third],
+            mean_weight=mean_weight[signal],
+            misfit=misfit[signal],
+        )
+        for signal, (hub, _, third) in enumerate(best.T.tolist())
+    ]
 
 
 def _weights(coherence: Floats, values: Floats) -> Floats:
     """Return the inverse variance of each pair's phase in each group, corrected for chance coherence."""
     square = np.square(coherence)
     ratio = square / np.maximum(1 - square, 1 / MAX_SNR)
-    snr = np.maximum(np.maximum(values - _FITTED_VALUES, 0)[:, None, None] * ratio - 1, _MIN_SNR)
+    snr = np.maximum(np.maximum(values - _FITTED_VALUES, 0)[..., None, None] * ratio - 1, _MIN_SNR)
     # 2·snr is Hannan and Thomson's weight. The second factor lowers it where the snr itself is uncertain.
     weight: Floats = 2 * snr * snr / (snr + 2)
     return weight
@@ -119,22 +127,25 @@ def _weights(coherence: Floats, values: Floats) -> Floats:
 
 def _least_squares(difference: Floats, precision: Floats) -> Floats:
     """Solve for one value per receiver from measured pairwise differences, by least squares. The values sum to 0."""
-    weight = precision / precision.max()
-    laplacian = np.diag(weight.sum(axis=-1) + _RIDGE) - weight
-    return np.asarray(np.linalg.solve(laplacian + 1.0, (weight * difference).sum(axis=-1)), np.float64)
+    weight = precision / precision.max(axis=(1, 2), keepdims=True)
+    laplacian = 1.0 - weight  # The ones pin the sum.
+    np.einsum("sii->si", laplacian)[:] += weight.sum(axis=-1) + _RIDGE
+    return np.asarray(np.linalg.solve(laplacian, (weight * difference).sum(axis=-1, keepdims=True))[..., 0], np.float64)
 
 
-def _own_variances(variance: Floats, best: list[int]) -> Floats:
+def _own_variances(variance: Floats, best: Indices) -> Floats:
     """Split the pairs' variances into a variance per receiver, by the three-cornered-hat method.
 
-    `best` holds the indices of the three best receivers.
+    `best` holds the indices of the three best receivers, of shape (3, signals).
     """
-    a, b, c = best
-    trust = min(variance[a, b] / variance[a, c], 1.0) ** 2  # A noisy third receiver cannot tell the others apart.
-    share = 0.5 + trust * (variance[a, c] - variance[b, c]) / (2 * variance[a, b])
-    hub = min(max(share, _MIN_HUB_SHARE), _MAX_HUB_SHARE) * variance[a, b]
-    own: Floats = np.maximum(variance[a] - hub, _MIN_OWN_SHARE * variance[a])
-    own[a] = hub
+    own = np.empty(variance.shape[:2])
+    for pairs, out, (a, b, c) in zip(variance, own, best.T.tolist(), strict=True):
+        ab, ac, bc = pairs.item(a, b), pairs.item(a, c), pairs.item(b, c)
+        trust = min(ab / ac, 1.0) ** 2  # A noisy third receiver cannot tell the others apart.
+        share = 0.5 + trust * (ac - bc) / (2 * ab)
+        hub = min(max(share, _MIN_HUB_SHARE), _MAX_HUB_SHARE) * ab
+        np.maximum(pairs[a] - hub, _MIN_OWN_SHARE * pairs[a], out=out)
+        out[a] = hub
     return own
 
 
@@ -143,16 +154,16 @@ def _widened(variance: Floats, coupling: Floats, scatter_s2: Floats) -> Floats:
 
     That fit assumes that the phase of each time block is known, and that the noise is stationary.
     """
-    widening = np.maximum(coupling, scatter_s2 / variance[0])
-    widening[0] = widening[1:].min()  # Error common to all pairs may come from the reference.
-    widened: Floats = variance * np.maximum.outer(widening, widening)
+    widening = np.maximum(coupling, scatter_s2 / variance[:, 0])
+    widening[:, 0] = widening[:, 1:].min(axis=1)  # Error common to all pairs may come from the reference.
+    widened: Floats = variance * np.maximum(widening[:, :, None], widening[:, None])
     return widened
 
 
-def _band_coherence(coherence: Complexes, log_amplitude: Floats, hub: int) -> Floats:
+def _band_coherence(coherence: Complexes, log_amplitude: Floats, hub: Indices) -> Floats:
     """Return each receiver's coherence with the receiver `hub` over the whole band."""
-    amplitude = np.exp(log_amplitude - log_amplitude.max(axis=0))
-    cross = (coherence[:, :, hub] * amplitude * amplitude[:, hub, None]).sum(axis=0)
+    signal, amplitude = np.arange(len(hub)), np.exp(log_amplitude - log_amplitude.max(axis=0))
+    cross = (coherence[:, signal, hub] * (amplitude * amplitude[:, signal, hub, None])).sum(axis=0)
     norm = np.sqrt(np.square(amplitude).sum(axis=0))
-    magnitude: Floats = np.minimum(np.abs(cross) / (norm * norm[hub]), 1.0)
+    magnitude: Floats = np.minimum(np.abs(cross) / (norm * norm[signal, hub, None]), 1.0)
     return magnitude

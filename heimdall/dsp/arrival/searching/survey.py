@@ -459,7 +459,7 @@ def _spectrograms(recordings: AlignedRecordings, n_fft: int, pooled: int) -> Lev
     count, rows = len(recordings), recordings.length // (n_fft * pooled)
     window = _centring_window(n_fft)
     if count * rows * pooled * n_fft <= _CHUNK_SAMPLES:
-        return pooled_power(recordings.cut(0, rows * pooled * n_fft), window, n_fft, pooled)
+        return pooled_power(recordings.cut(0, recordings.length), window, n_fft, pooled)
 
     power = np.zeros((count, rows, n_fft), np.float32)
     step = max(1, _CACHED_SAMPLES // n_fft)

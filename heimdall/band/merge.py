@@ -16,7 +16,7 @@ from heimdall.band.detect import USUAL_IMAGE_DB
 from heimdall.band.emission import SAME, Emission, share_of_hops, shared
 from heimdall.band.ratios import ratio_change_db
 from heimdall.band.spectrogram import Levels
-from heimdall.geo.wgs84 import destination, wgs84_to_enu
+from heimdall.geo.wgs84 import destination, geodesic_between
 from heimdall.wire.result import LocalizationResult
 from heimdall.wire.warnings import WarningCode
 
@@ -98,7 +98,8 @@ class Estimate(NamedTuple):
 
     def offset_m(self, other: "Estimate") -> Array:
         """Return the east and north offsets from this position to `other`."""
-        return np.array(wgs84_to_enu(self.latitude, self.longitude, other.latitude, other.longitude))
+        line = geodesic_between(self.latitude, self.longitude, other.latitude, other.longitude)
+        return np.array([line.east_m, line.north_m])
 
     def distance(self, other: "Estimate") -> float:
         """Return the squared Mahalanobis distance to another, independent estimate."""
@@ -162,7 +163,8 @@ class Group:
     def __init__(self, sightings: Sequence[Sighting]) -> None:
         self.sightings: list[Sighting] = []
         self.used: list[Sighting] = []
-        self.best, self.estimate = sightings[0], sightings[0].estimate
+        self.best = sightings[0]
+        self._estimate: Estimate | None = None
         self._bands_hz: set[tuple[float, float]] = set()
         # Sums over the fixes of W, W·x and x'·W·x: W is the inverse covariance, x the offset from the best fix.
         self._information, self._weighted_m, self._squares = np.zeros((2, 2)), np.zeros(2), 0.0
@@ -171,7 +173,7 @@ class Group:
             self.add(sighting)
 
     def add(self, sighting: Sighting) -> None:
-        """Add a located emission to this transmitter's group, and update the group's position estimate."""
+        """Add a located emission to this transmitter's group."""
         self.sightings.append(sighting)
         self._bands_hz.add(sighting.emission.band_hz)
         if sighting.doubtful and not self.best.doubtful:
@@ -183,7 +185,14 @@ class Group:
         self._weight_squares += float(np.trace(weight)) ** 2
         self._weighted_m += weight @ offset_m
         self._squares += float(offset_m @ weight @ offset_m)
-        self.estimate = self._mean()
+        self._estimate = None
+
+    @property
+    def estimate(self) -> Estimate:
+        """The group's position. It is computed when needed, and not for each sighting of two groups that merge."""
+        if self._estimate is None:
+            self._estimate = self._mean()
+        return self._estimate
 
     def misfit(self, sighting: Sighting) -> float:
         """Return how badly a located emission fits this group's position. A value below 1 is a match.

@@ -14,7 +14,7 @@ from heimdall.band.merge import Group
 from heimdall.capture import Capture
 from heimdall.geo.covering import covering_both
 from heimdall.geo.geojson import FixIdentity
-from heimdall.locating.ellipses import restate
+from heimdall.locating.ellipses import Restatement, restate
 from heimdall.locating.members import FixMembers
 from heimdall.output import presenting
 from heimdall.output.wording import format_frequency, format_period
@@ -208,7 +208,8 @@ def _position(group: Group, best: LocalizationResult, drawn_as: FixIdentity | No
         "flags": (),
     }
     merged_m2 = (ee, en), (en, nn)
-    restate(members, covering_both(best.covariance_m2, merged_m2) if best.candidates else merged_m2, drawn_as)
+    covariance_m2 = covering_both(best.covariance_m2, merged_m2) if best.candidates else merged_m2
+    restate([Restatement(members, covariance_m2, drawn_as)])
     return members
 
 

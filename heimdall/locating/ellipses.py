@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import orjson
 
@@ -57,20 +58,34 @@ def scaled_members(other: Json, factor: float) -> Json:
     return other | second_members(estimate, [ellipse["confidence"] for ellipse in other["ellipses"]])
 
 
-def restate(fix: FixMembers, covariance_m2: Covariance, drawn_as: FixIdentity | None) -> None:
-    """Give a finished fix another covariance, and rewrite all that follows from it or from the position.
+class Restatement(NamedTuple):
+    """Another covariance for a finished fix.
 
-    Args:
+    Attributes:
         drawn_as: the identity of its GeoJSON features, or None for a compact fix, which has none.
     """
-    axes = principal_axes(covariance_m2)
-    ellipses = error_ellipses(axes, [ellipse["confidence"] for ellipse in fix["ellipses"]])
-    fix.update(uncertainty_members(covariance_m2, axes, ellipses))
-    fix["confidence"] = default_confidence(axes.sigma_major_m, axes.sigma_minor_m)
-    if drawn_as is not None:
-        position = fix["position"]
-        (collection,) = feature_collections([drawn_as], [position["latitude"]], [position["longitude"]], [ellipses])
-        with_candidates([collection], [fix.get("candidates", ())])
+
+    fix: FixMembers
+    covariance_m2: Covariance
+    drawn_as: FixIdentity | None
+
+
+def restate(restatements: Sequence[Restatement]) -> None:
+    """Rewrite all that follows from the fixes' covariances or positions. Drawing them together is much faster."""
+    drawn = []
+    for fix, covariance_m2, drawn_as in restatements:
+        axes = principal_axes(covariance_m2)
+        ellipses = error_ellipses(axes, [ellipse["confidence"] for ellipse in fix["ellipses"]])
+        fix.update(uncertainty_members(covariance_m2, axes, ellipses))
+        fix["confidence"] = default_confidence(axes.sigma_major_m, axes.sigma_minor_m)
+        if drawn_as is not None:
+            drawn.append((fix, drawn_as, fix["position"]["latitude"], fix["position"]["longitude"], ellipses))
+    if not drawn:
+        return
+    fixes, *about = zip(*drawn, strict=True)
+    collections = feature_collections(*about)
+    with_candidates(collections, [fix.get("candidates", ()) for fix in fixes])
+    for fix, collection in zip(fixes, collections, strict=True):
         fix["geojson"] = orjson.loads(encode_members(collection))
         mark_geojson(fix)
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 from pydantic import BaseModel
 
@@ -14,7 +14,7 @@ from heimdall.locating.members import Members, attach_warnings, encode_members, 
 from heimdall.omissions import InputReport
 from heimdall.stamps.dates import date_of
 from heimdall.steps.assumptions import weigh_assumptions
-from heimdall.steps.widen import own_covariance_m2, scale_variance
+from heimdall.steps.widen import Scaling, own_covariance_m2, scale_variances
 from heimdall.transmission import Transmission, frame_of_job
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
@@ -120,13 +120,6 @@ class Outcome:
         is_fix = "position" in members if members is self._answer else isinstance(self._answer, LocalizationResult)
         return encode_members({**(_OMITTED if is_fix else {}), **members, **more})
 
-    def warn(self, warnings: Warnings, *, with_flags: bool = True, variance_factor: float = 1.0) -> None:
-        """Add warnings to a single fix, and multiply its own covariance by what they make necessary."""
-        fix = self.members
-        attach_warnings(fix, warnings, with_flags=with_flags)
-        scale_variance(fix, fix, variance_factor)
-        self._keep(fix)
-
     def complete(self) -> "Outcome":
         """Add the transmission's date, source, excluded receivers, local position and warnings to the result.
 
@@ -158,18 +151,36 @@ class Outcome:
                     fix, transmission.assumed, transmission.start_s, members["center_frequency_hz"]
                 )
                 attach_warnings(fix, found.warnings)
-                scale_variance(fix, members, found.variance_factor)
-        self._keep(members)
+                scale_variances([Scaling(fix, members, found.variance_factor)])
+        self.keep(members)
         if doubts := transmission.doubts:
-            self.warn(
-                doubts, variance_factor=_to_cover_network(members, job) if WarningCode.STAMP_UNIT in doubts else 1
-            )
+            factor = _to_cover_network(members, job) if WarningCode.STAMP_UNIT in doubts else 1.0
+            warn([Objection(self, doubts, variance_factor=factor)])
         return self
 
-    def _keep(self, members: Members) -> None:
+    def keep(self, members: Members) -> None:
         """Replace the result's JSON fields. If the result is a parsed object, rebuild it with the same class."""
         if isinstance(self._answer, BaseModel):
             self._answer = self._answer.model_validate_json(encode_members(members))
+
+
+class Objection(NamedTuple):
+    """Warnings about a single fix, with the factor on its own covariance that they make necessary."""
+
+    outcome: Outcome
+    warnings: Warnings
+    with_flags: bool = True
+    variance_factor: float = 1.0
+
+
+def warn(objections: Sequence[Objection]) -> None:
+    """Add the warnings to their fixes, and widen those."""
+    objected = [(objection, objection.outcome.members) for objection in objections]
+    for objection, fix in objected:
+        attach_warnings(fix, objection.warnings, with_flags=objection.with_flags)
+    scale_variances(Scaling(fix, fix, objection.variance_factor) for objection, fix in objected)
+    for objection, fix in objected:
+        objection.outcome.keep(fix)
 
 
 def _to_cover_network(fix: Members, job: object) -> float:

@@ -12,7 +12,7 @@ from heimdall.stamps.advice import advice_on
 from heimdall.stamps.residuals import Residuals, birge_factor
 from heimdall.stamps.resolution import Rounding
 from heimdall.stamps.scatter import MISLEADING, Contradiction, Scatter
-from heimdall.steps.complete import Outcome
+from heimdall.steps.complete import Objection, Outcome, warn
 from heimdall.support import option
 from heimdall.support.job_errors import FaultyRow
 from heimdall.support.message import Message
@@ -68,8 +68,8 @@ class Review:
         self._suggest_area(fixes[: _JUDGED_FOR_AREA - self._judged])
         if too_small := [each for each in self._contradictions if each.ratio > 1]:
             warnings = [_warning(each, by_option=self._by_option) for each in too_small]
-            for outcome, job in fixes:
-                _apply(outcome, job, too_small, warnings)
+            objections = (_objection(outcome, job, too_small, warnings) for outcome, job in fixes)
+            warn([objection for objection in objections if objection.warnings])
         return outcomes
 
     def _diagnose(self, fixes: Sequence[tuple[Outcome, Arrivals]]) -> None:
@@ -109,8 +109,10 @@ def _warning(found: Contradiction, *, by_option: bool) -> Warnings:
     return {code: advice_on(found, by_option=by_option)}
 
 
-def _apply(outcome: Outcome, job: Arrivals, found: Sequence[Contradiction], warnings: Sequence[Warnings]) -> None:
-    """Give a fix the sigma that the table has measured, and the warnings that say so.
+def _objection(
+    outcome: Outcome, job: Arrivals, found: Sequence[Contradiction], warnings: Sequence[Warnings]
+) -> Objection:
+    """Return the factor that gives a fix the sigma that the table has measured, and the warnings that say so.
 
     Locating it again with that sigma would keep outliers that were rightly left out, so only its covariance is scaled.
     A wall, or a clock that fails later, spares some fixes, which then pass their own consistency test. They get no
@@ -129,8 +131,7 @@ def _apply(outcome: Outcome, job: Arrivals, found: Sequence[Contradiction], warn
         is_flagged |= contradiction.ratio > MISLEADING
         if not (contradiction.is_confined and steady.isdisjoint(used)):  # Otherwise, the model has mended the fix.
             ratio = max(ratio, contradiction.ratio)
-    if applying:
-        outcome.warn(applying, with_flags=is_flagged, variance_factor=ratio**2 / birge_factor(fix))
+    return Objection(outcome, applying, with_flags=is_flagged, variance_factor=ratio**2 / birge_factor(fix))
 
 
 def _is_astray(outcome: Outcome, job: Arrivals) -> bool:

@@ -86,7 +86,7 @@ class Writer:
         self._page = _PageFile(writing.page, page, is_live=writing.is_live) if writing.page else None
         # Plain JSON output skips parsing the results, which is slow compared with locating times of arrival.
         self._parses = writing.form != "json" or bool(self._tracking or writing.page or writing.marks)
-        self._needs_geojson = writing.form not in ("json", "text", "csv") or bool(writing.page)
+        self._needs_geojson = writing.form in ("geojson", "geojson_seq")
         self._has_fix = False
 
     def add(self, outcomes: Sequence[Outcome]) -> list[list[Entry]]:

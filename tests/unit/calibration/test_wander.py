@@ -19,8 +19,8 @@ from heimdall.calibration.misfit import doubts
 from heimdall.calibration.observations import Observations
 from heimdall.calibration.position import out_of_reach
 from heimdall.calibration.references import Reference
-from heimdall.calibration.variances import own_variances
-from heimdall.calibration.wander import fit_wander
+from heimdall.calibration.variances import Overrelaxation, own_variances
+from heimdall.calibration.wander import _inverse, fit_wander
 from heimdall.cli import app
 from heimdall.receivers.table import receivers_table
 from tests.unit.calibration.test_fit import CLOCK, NOON_NS, arrival, references
@@ -170,6 +170,21 @@ def test_estimated_timestamp_scatter_is_never_below_the_user_specified_sigma():
     found = references(*FREE, range(200), noise_ns=20, names="ABC")
     assert fit_clocks(found, sigma_ns=50)["A"].clock.scatter_ns == 50
     assert fit_clocks(found, sigma_ns=0)["A"].clock.scatter_ns == pytest.approx(20, rel=0.2)
+
+
+def test_overrelaxation_reaches_the_fixed_point_of_a_slow_iteration():
+    """An iteration that removes 30 % of the error in the logarithm ends after two steps, instead of dozens."""
+    steps, variances, fixed = Overrelaxation(), np.array([100.0, 3.0]), np.array([1.0, 5.0])
+    for _ in range(2):
+        variances = steps.beyond(variances, variances * (fixed / variances) ** 0.3)
+    assert variances == pytest.approx(fixed)
+
+
+@pytest.mark.parametrize("corner", [2.0, -1e-3], ids=["definite", "indefinite"])
+def test_block_of_the_normal_matrix_is_inverted_even_if_it_is_indefinite(corner):
+    """Rounding can leave a block of undetermined parameters without a Cholesky factor."""
+    block = np.array([[4.0, 1.0], [1.0, corner]])
+    assert _inverse(block) @ block == pytest.approx(np.eye(2))
 
 
 def test_error_common_to_all_clocks_is_excluded_from_their_variances():

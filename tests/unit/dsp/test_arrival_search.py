@@ -292,6 +292,19 @@ def test_result_is_independent_of_batching_and_signal_level():
         measure(jobs[0], samples=jobs[0].samples * np.float32(1e30))
 
 
+def test_signals_that_are_fitted_together_do_not_affect_each_other():
+    """Each job gives the same bits as alone, whichever receiver is best, and however many passes its fit takes."""
+    kinds = [{}, {"echo_s": (2e-6, 2e-5)}, {"second_transmitter": True}, {"snr_db": 0.0}, {"hearing": 4}]
+    jobs = [scene(seed, receivers=9, duration_s=0.1, oscillator_hz=40, **kinds[seed % 5])[0] for seed in range(10)]
+    jobs.insert(3, replace(jobs[0], samples=jobs[0].samples[:, :16]))
+    together = measure_arrivals(jobs, AUTO)
+    for job, found in zip(jobs, together, strict=True):
+        alone = measure(job)
+        np.testing.assert_equal(found.columns, alone.columns)
+        assert replace(found, columns={}) == replace(alone, columns={})
+    assert {bool(found.second_transmitter) for found in together} == {False, True}
+
+
 @pytest.mark.parametrize("timing", [AUTO, FIXED], ids=["auto", "fixed"])
 def test_long_recording_is_processed_in_chunks(timing, monkeypatch):
     """Chunked processing is as accurate as processing the whole recording, and its memory use is bounded."""

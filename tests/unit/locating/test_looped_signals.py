@@ -9,7 +9,7 @@ import pytest
 
 from heimdall import Capture, CaptureError, LocalizationError
 from heimdall.calibration.references import from_capture
-from heimdall.dsp.arrival.searching import search
+from heimdall.dsp.arrival.searching import repeating
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.transmitter import Transmitter
 from tests.support.networks import NS_PER_M, Layout, builtin
@@ -176,7 +176,7 @@ def test_second_beacon_with_the_same_period_widens_the_ellipse():
 def test_lines_are_measured_neither_for_noise_nor_after_an_ordinary_fix():
     """A quiet channel must stay cheap, and a fix of the ordinary search must stay as it is."""
     spurs = 1 + 0.3 * np.exp(0.7j * np.arange(LENGTH))
-    with mock.patch.object(search, "find_loop", side_effect=AssertionError):
+    with mock.patch.object(repeating, "find_loop", side_effect=AssertionError):
         for seed in range(10):
             refusal(spurs * (seed % 2), seed=seed)
         assert not builtin().request(capture(loop(symbol(800), 1000, snr_db=10))).warnings
@@ -185,7 +185,7 @@ def test_lines_are_measured_neither_for_noise_nor_after_an_ordinary_fix():
 def test_calibration_does_not_use_the_search_for_loops():
     """With unknown clocks, any repetition fits, so their errors would be wrong by whole periods."""
     recording = replace(capture(loop(symbol(104), 128, snr_db=-8)), capture_time="2026-03-01T12:00:00Z")
-    with mock.patch.object(search, "has_period", side_effect=AssertionError), pytest.raises(CaptureError):
+    with mock.patch.object(repeating, "has_period", side_effect=AssertionError), pytest.raises(CaptureError):
         from_capture(recording, Point(coordinates=LAYOUT.truth[::-1]))
 
 

@@ -9,6 +9,7 @@ from typing import Final, Self
 import numpy as np
 
 from heimdall.locating.fixes import JobSpec, RawOutput
+from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model
 from heimdall.model.receiver_rows import TOGETHER_IQ, Item, ReceiverRows
@@ -18,6 +19,11 @@ TIMED_TOGETHER_IQ: Final = 1 << 19
 """Maximum number of IQ samples whose features are computed in one call, if the model uses times of arrival.
 
 Measuring times of arrival has a high overhead per call, so this limit is larger than the general one, `TOGETHER_IQ`.
+"""
+SEARCHED_TOGETHER_IQ: Final = 2_250_000
+"""The same limit for a model that searches for the signal. It is a micro-batch of typical jobs, and takes 17 MiB.
+
+The search has so many small steps that it gains more from running each for many jobs than from keeping IQ in the cache.
 """
 
 Decoded = tuple[ReceiverRows, bool]
@@ -76,6 +82,12 @@ def split(weights: Iterable[int], limit: int) -> Iterator[range]:
         yield range(start, end)
 
 
+def _together_iq(contract: ModelContract) -> int:
+    if not (contract.needs_arrivals and contract.timing):
+        return TOGETHER_IQ
+    return SEARCHED_TOGETHER_IQ if contract.timing.searches else TIMED_TOGETHER_IQ
+
+
 @dataclass(eq=False, slots=True)
 class Run:
     """A batch of items with the same feature shape, and their input tensors for one ONNX run.
@@ -103,8 +115,7 @@ class Run:
         Short items are processed together to amortise numpy's call overhead. Long items are processed one by one, while
         their decoded IQ is still in the CPU cache.
         """
-        limit = TIMED_TOGETHER_IQ if self.model.contract.needs_arrivals else TOGETHER_IQ
-        for part in split([self.samples[row].iq_count for row in rows], limit):
+        for part in split([self.samples[row].iq_count for row in rows], _together_iq(self.model.contract)):
             items = [(row, self._decode(self.samples[row])) for row in rows[part.start : part.stop]]
             for layout, alike in groupby(items, key=lambda entry: entry[1] and entry[1].layout):
                 if layout is not None:

@@ -208,8 +208,8 @@ def _position(group: Group, best: LocalizationResult, drawn_as: FixIdentity | No
         "flags": (),
     }
     merged_m2 = (ee, en), (en, nn)
-    covariance_m2 = covering_both(best.covariance_m2, merged_m2) if best.candidates else merged_m2
-    restate([Restatement(members, covariance_m2, drawn_as)])
+    stated_m2 = covering_both(best.covariance_m2, merged_m2) if best.candidates else merged_m2
+    restate([Restatement(members, stated_m2, drawn_as)])
     return members
 
 

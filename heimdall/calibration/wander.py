@@ -306,7 +306,7 @@ def _inverse(matrix: Floats) -> Floats:
     """Invert a symmetric matrix. Cholesky's method is twice as fast, but fails if rounding has made it indefinite."""
     factor, has_failed = linalg.lapack.dpotrf(matrix.T)
     if has_failed:
-        return np.linalg.inv(matrix)
+        return np.asarray(np.linalg.inv(matrix), np.float64)
     triangle = linalg.lapack.dpotri(factor, overwrite_c=True)[0]
     inverse: Floats = triangle + triangle.T
     np.fill_diagonal(inverse, triangle.diagonal())

@@ -111,7 +111,7 @@ class ImmFilter:
             setting_off=np.multiply.outer(speed_variance, np.diag(velocity)),
             acceleration_noise=np.reshape(self.acceleration_noise, (-1, 1, 1)),
             log_priors=np.log(priors),
-            is_outlier=(np.arange(len(priors)) > 0) * 1.0,
+            is_outlier=(np.arange(len(priors)) > 0).astype(np.float64),
             multiples=multiples.reshape(-1, 1, 1),
         )
 

@@ -74,7 +74,7 @@ def has_second_transmitter(coherence: Complexes, values: Floats, misfit: Floats,
     large = triangles.phase_rad2 > _MIN_CLOSURE_RAD**2
     ripple_rad2 = (misfit - _CHANCE_MISFIT) / mean_weight
     rippled = np.maximum(ripple_rad2[:, :1, 1:], ripple_rad2[:, 1:, 1:]) > _MIN_RIPPLE_RAD**2
-    return list((apart | (significant & (large | rippled))).any(axis=(1, 2)).tolist())
+    return [bool(pairs.any()) for pairs in apart | (significant & (large | rippled))]
 
 
 class Triangles(NamedTuple):

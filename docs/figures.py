@@ -41,6 +41,7 @@ PARTS: Final = {
             f"bench --rounds 6 --workloads {_WORKLOADS} --under-load timing network --publish",
             "bench.local",
             "bench.local --parts wideband",
+            "bench.growth",
         ),
     ),
     "load": Part(

@@ -35,10 +35,9 @@ _UPSAMPLING: Final = 8
 def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
     """Run the benchmark on a simulated noise-like signal with perfect clocks and oscillators, and return a table."""
     seconds, output = scale * _SECONDS, folder / "fix.json"
-    files = _write(folder / "timed", seconds)
-    options = ["--json", f"--rate={_RATE_HZ}", "--freq=433.92M", "--time=2026-01-01T00:00:00Z", "--time-sigma=1ns"]
-    options += [f"--rx=rx{index}={north},{east},{up}" for index, (north, east, up) in enumerate(_PLACES)]
-    short, long = _write(folder / "start", _START_S), _repeated(files, folder / "long", 10)
+    files = write(folder / "timed", seconds)
+    options = ["--json", "--time-sigma=1ns", *described()]
+    short, long = write(folder / "start", _START_S), _repeated(files, folder / "long", 10)
     long_mib = locate([*options, *long], output).memory_mib
     costs, ours_s, alone_s, alone_wall_s, ffts_s, plain_s = [], [], [], [], [], []
     for _ in range(rounds):
@@ -69,13 +68,19 @@ def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
     )
 
 
-def _write(folder: Path, seconds: float) -> list[Path]:
+def described(rate_hz: int = _RATE_HZ) -> list[str]:
+    """Return the options that describe the files of `write`."""
+    receivers = [f"--rx=rx{index}={north},{east},{up}" for index, (north, east, up) in enumerate(_PLACES)]
+    return [f"--rate={rate_hz}", "--freq=433.92M", "--time=2026-01-01T00:00:00Z", *receivers]
+
+
+def write(folder: Path, seconds: float, rate_hz: int = _RATE_HZ, band_hz: tuple[float, float] = _BAND_HZ) -> list[Path]:
     """Write a simulated `cu8` file for each receiver, one second at a time."""
     folder.mkdir()
     files, rng = [folder / f"rx{index}.cu8" for index in range(len(_PLACES))], np.random.default_rng(1)
-    delays_s, length = travel_time_s(_TRUTH, tuple(_PLACES.T)), round(min(seconds, 1.0) * _RATE_HZ)
-    frequency_hz = scipy.fft.fftfreq(length, 1 / _RATE_HZ)
-    inside = (frequency_hz >= _BAND_HZ[0]) & (frequency_hz < _BAND_HZ[1])
+    delays_s, length = travel_time_s(_TRUTH, tuple(_PLACES.T)), round(min(seconds, 1.0) * rate_hz)
+    frequency_hz = scipy.fft.fftfreq(length, 1 / rate_hz)
+    inside = (frequency_hz >= band_hz[0]) & (frequency_hz < band_hz[1])
     for _ in range(max(1, round(seconds))):
         sent = rng.standard_normal(2 * length).view(np.complex128) * inside * 10 ** (_SNR_DB / 20)
         for file, delay_s in zip(files, delays_s, strict=True):

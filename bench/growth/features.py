@@ -50,8 +50,8 @@ def _narrow_recording(folder: Path, seconds: int, *, options: str) -> str:
     return _command("locate", "--json", "--time-sigma=100ns", *options.split(), *described, *files)
 
 
-def _upload(folder: Path, seconds: int) -> str:
-    files = recordings.write(folder / "iq", seconds, _NARROW_RATE_HZ, _NARROW_BAND_HZ)
+def _upload(folder: Path, duration_ms: int) -> str:
+    files = recordings.write(folder / "iq", duration_ms / 1000, _NARROW_RATE_HZ, _NARROW_BAND_HZ)
     described = [option.removeprefix("--").split("=", 1) for option in recordings.described(_NARROW_RATE_HZ)]
     query = urlencode([("time_sigma_ns", 100), *((_AT_GATEWAY.get(name, name), value) for name, value in described)])
     return f"upload({query!r}, {list(map(str, files))})"
@@ -117,7 +117,7 @@ LOCAL: Final = {
 SERVED: Final = {
     "queue-timestamps": _served(partial(_timestamps, options="--json"), 200, "transmissions"),
     "queue-windows": _served(partial(_narrow_recording, options="--window-ms=100"), 1, "s at 250 kS/s"),
-    "gateway-files": _served(_upload, 1, "s at 250 kS/s"),
+    "gateway-files": _served(_upload, 500, "ms at 250 kS/s"),
 }
 """The features that need a running deployment, such as that of `heimdall up`."""
 FEATURES: Final = LOCAL | SERVED

@@ -2,7 +2,7 @@
 
 A growth of about 10 is proportional. Each feature runs in a process of its own, after a first use that is not timed.
 Loading the model does not count. The features `queue-…` and `gateway-…` run only if they are named. They give the
-elapsed time, and need the variables that `heimdall up` prints, with the gateway's address in HEIMDALL_GATEWAY_URL.
+elapsed time, and need the variables that `heimdall up` prints.
 """
 
 import argparse
@@ -32,7 +32,7 @@ def command(arguments):
 
 def upload(query, files):
     import httpx
-    url, token = os.environ["HEIMDALL_GATEWAY_URL"], os.environ["HEIMDALL_GATEWAY_TOKEN"]
+    url, token = sys.argv[3], os.environ["HEIMDALL_GATEWAY_TOKEN"]
     parts = [("file", (file.name, file.read_bytes())) for file in map(Path, files)]
     headers = {"Authorization": f"Bearer {token}"}
     response = httpx.post(f"{url.rstrip('/')}/predict?{query}", files=parts, headers=headers, timeout=60)
@@ -40,7 +40,7 @@ def upload(query, files):
         sys.exit(response.text)
 
 clock, took_s = getattr(time, sys.argv[2]), []
-for code in sys.argv[3:]:
+for code in sys.argv[4:]:
     began = clock()
     exec(code)
     took_s.append(clock() - began)
@@ -58,10 +58,10 @@ class Costs(NamedTuple):
     memory_mib: float
 
 
-def measure(python: str, feature: Feature, uses: Sequence[str], folder: Path) -> Costs:
+def measure(python: str, feature: Feature, uses: Sequence[str], folder: Path, gateway_url: str) -> Costs:
     """Run a feature's usual use twice and its large one once, in a new process with one BLAS thread."""
     report, environment = folder / "costs.json", os.environ | {"OPENBLAS_NUM_THREADS": "1"}
-    command = [python, "-c", _CHILD, str(report), feature.clock, uses[0], feature.start_up, *uses]
+    command = [python, "-c", _CHILD, str(report), feature.clock, gateway_url, uses[0], feature.start_up, *uses]
     ran = subprocess.run(
         command, cwd=folder, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, check=False
     )
@@ -71,12 +71,14 @@ def measure(python: str, feature: Feature, uses: Sequence[str], folder: Path) ->
     return Costs(usual_s - start_s, large_s - start_s, memory_mib)
 
 
-def row(feature: Feature, rounds: int, other: Path | None) -> list[str]:
+def row(feature: Feature, rounds: int, other: Path | None, gateway_url: str) -> list[str]:
     """Time a feature, in turns with another checkout if one is given, and return the cells of its row."""
     pythons = [sys.executable, *([str(other.absolute() / ".venv/bin/python")] if other else [])]
     with tempfile.TemporaryDirectory() as folder:
         uses = [feature.use(Path(tempfile.mkdtemp(dir=folder)), times * feature.usual) for times in (1, _TIMES)]
-        turns = [[measure(python, feature, uses, Path(folder)) for python in pythons] for _ in range(rounds)]
+        turns = [
+            [measure(python, feature, uses, Path(folder), gateway_url) for python in pythons] for _ in range(rounds)
+        ]
     usual_s, large_s, memory_mib = np.median([turn[0] for turn in turns], axis=0)
     cells = [f"{feature.usual:,} {feature.unit}", f"{usual_s:.2f}", f"{large_s / usual_s:.1f}", f"{memory_mib:.0f}"]
     if other:
@@ -91,11 +93,15 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--features", nargs="+", choices=FEATURES, default=list(LOCAL))
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="compare with a checkout that has a .venv")
+    parser.add_argument("--gateway-url", default="", metavar="URL", help="the gateway for `gateway-files`")
     options = parser.parse_args(argv)
+    if "gateway-files" in options.features and not options.gateway_url:
+        parser.error("gateway-files needs --gateway-url")
     compared = ["large: time over the other's", "the other's MiB"] if options.against else []
     print(markdown([["feature", "usual size", "time, s", "growth", "MiB", *compared]]), end="")
     for name in options.features:
-        print("|", " | ".join([name, *row(FEATURES[name], options.rounds, options.against)]), "|", flush=True)
+        cells = row(FEATURES[name], options.rounds, options.against, options.gateway_url)
+        print("|", " | ".join([name, *cells]), "|", flush=True)
 
 
 if __name__ == "__main__":

@@ -79,13 +79,17 @@ def taking_turns():
 
 
 @pytest.mark.parametrize(
-    "unusual",
-    [taking_turns, lambda: long_scene(second_transmitter=True)[0], lambda: long_scene(fading=(20e-6, 1.0))[0]],
+    ("unusual", "clock_sigma_ns"),
+    [
+        (taking_turns, CLOCK_SIGMA_NS),
+        (lambda: long_scene(second_transmitter=True)[0], 20 * CLOCK_SIGMA_NS),  # Its noise is far greater.
+        (lambda: long_scene(fading=(20e-6, 1.0))[0], CLOCK_SIGMA_NS),
+    ],
     ids=["taking turns", "two at once", "fading"],
 )
-def test_unusual_signal_is_measured_in_full(parts, unusual):
+def test_unusual_signal_is_measured_in_full(parts, unusual, clock_sigma_ns):
     """If the first parts disagree, or show a second transmitter, every part is measured."""
-    measured = measure(with_clocks(unusual(), CLOCK_SIGMA_NS))
+    measured = measure(with_clocks(unusual(), clock_sigma_ns))
     assert len({start // PART for start, _ in parts}) >= PARTS - 1
     assert measured.columns["arrival_heard"].all()
 

@@ -110,7 +110,7 @@ Some values depend on each other:
 - `HEIMDALL_PREFETCH_COUNT` must be at least 4 x `HEIMDALL_MAX_BATCH_SIZE`.
 - (`HEIMDALL_PREFETCH_COUNT` + 4 x `HEIMDALL_MAX_BATCH_SIZE`) x `HEIMDALL_MAX_BODY_BYTES` must not exceed
   `HEIMDALL_MEMORY_BUDGET_BYTES`. If `HEIMDALL_CLAIM_SOURCES` is set, add 5 x `HEIMDALL_CLAIM_MEMORY_BYTES` to that
-  product.
+  product. Unless you set the prefetch count or the batch size, the worker then lowers both to fit.
 - With several processes, `HEIMDALL_PROCESSES` x `HEIMDALL_MEMORY_BUDGET_BYTES` plus 512 MiB must not exceed the memory
   of the machine, or the limit of its cgroup.
 - If `HEIMDALL_CLAIM_SOURCES` is set, `HEIMDALL_CLAIM_MAX_BYTES` must not exceed `HEIMDALL_CLAIM_MEMORY_BYTES`, and

@@ -7,10 +7,10 @@ import orjson
 from numpy.typing import NDArray
 from pydantic import TypeAdapter
 
-from heimdall.dsp.datatypes import checked, decode
+from heimdall.dsp.datatypes import checked, decode, decode_into
 from heimdall.dsp.misread import why_misread
 from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
-from heimdall.support.job_errors import MalformedIq, TooLarge
+from heimdall.support.job_errors import MalformedIq, NonFiniteIq, TooLarge
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.transmitter import Transmitter, Within
@@ -52,6 +52,7 @@ class IqCapture(NamedTuple):
         streamed: a long recording that is read from its files on demand. `samples` is then empty.
         windows: the number of windows in the job, which share the signal search's compute budget.
         within: the area in which the job expects the transmitter.
+        non_finite: each channel that had NaN or infinity, and its first such sample. Its samples are now zero.
     """
 
     samples: NDArray[np.complex64]
@@ -65,6 +66,7 @@ class IqCapture(NamedTuple):
     streamed: StreamedSamples | None = None
     windows: int = 1
     within: Within | None = None
+    non_finite: tuple[tuple[int, str], ...] = ()
 
 
 class JobDataset(NamedTuple):
@@ -77,6 +79,7 @@ class JobDataset(NamedTuple):
         batch: whether this is a batch job, whose result is a list.
         arrivals: the times of arrival, if the job has no IQ. The body is then its JSON, with one empty range.
         within: the area in which the job expects the transmitter.
+        absent: the (id, reason) of each receiver that the job names, but that has no channel in the dataset.
     """
 
     datatype: Datatype | None
@@ -93,6 +96,7 @@ class JobDataset(NamedTuple):
     transmitter: Transmitter | None = None
     arrivals: StatedArrivals | None = None
     within: Within | None = None
+    absent: tuple[tuple[str, str], ...] = ()
 
     @property
     def is_streamed(self) -> bool:
@@ -118,15 +122,24 @@ def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, 
         may_stream: whether the model only measures times of arrival, for which the samples need not be in memory.
 
     Raises:
-        MalformedIq, NonFiniteIq: see `heimdall.dsp.datatypes.decode`.
+        MalformedIq: see `heimdall.dsp.datatypes.decode`.
+        NonFiniteIq: no channel is finite, or one is not and the job does not name its receivers.
         TooLarge: streamed samples are too many to hold.
     """
     part = None if isinstance(recording.body, bytes) else recording.body[index]
     streamed = part if may_stream and isinstance(part, StreamedSamples) and part.size > HELD_SAMPLES else None
-    if streamed is None:
-        samples, at_full_scale = _decode(recording, index, level)
-    else:
-        samples, at_full_scale = np.empty((len(streamed), 0), np.complex64), streamed.full_scale_fraction()
+    non_finite: tuple[tuple[int, str], ...] = ()
+    try:
+        if streamed is None:
+            samples, at_full_scale = _decode(recording, index, level)
+        else:
+            samples, at_full_scale = np.empty((len(streamed), 0), np.complex64), streamed.full_scale_fraction()
+    except NonFiniteIq:
+        streamed, samples = None, _unchecked(recording, index)
+        non_finite = _zero_non_finite(samples)
+        if not 0 < len(non_finite) < len(recording.receivers):
+            raise
+        samples, at_full_scale = checked(samples, _full_scales_dbm(recording, level))
     return IqCapture(
         samples,
         recording.sample_rate,
@@ -139,6 +152,7 @@ def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, 
         streamed,
         len(recording.ranges),
         recording.within,
+        non_finite,
     )
 
 
@@ -165,8 +179,7 @@ def _decode(recording: JobDataset, index: int, level: Level) -> tuple[NDArray[np
     """Decode one window, and return its samples (R, N) and the fraction of them at full scale."""
     if recording.arrivals is not None:
         return np.empty((recording.channels, 0), np.complex64), 0.0
-    calibrated = recording.receivers if level == "dbm" else ()  # Admission has checked that all state a full scale.
-    full_scales_dbm = tuple([r.full_scale_dbm for r in calibrated if r.full_scale_dbm is not None])
+    full_scales_dbm = _full_scales_dbm(recording, level)
     if not isinstance(recording.body, bytes):
         part = recording.body[index]
         if isinstance(part, StreamedSamples):
@@ -174,6 +187,33 @@ def _decode(recording: JobDataset, index: int, level: Level) -> tuple[NDArray[np
         return checked(part, full_scales_dbm)
     datatype = recording.datatype or _JSON_DATATYPE
     return decode(_window(recording, datatype, index), datatype, recording.channels, full_scales_dbm)
+
+
+def _full_scales_dbm(recording: JobDataset, level: Level) -> tuple[float, ...]:
+    calibrated = recording.receivers if level == "dbm" else ()  # Admission has checked that all state a full scale.
+    return tuple([r.full_scale_dbm for r in calibrated if r.full_scale_dbm is not None])
+
+
+def _unchecked(recording: JobDataset, index: int) -> NDArray[np.complex64]:
+    """Decode one window into a new array, whatever its values are."""
+    if not isinstance(recording.body, bytes):
+        part = recording.body[index]
+        return np.array(_held(part) if isinstance(part, StreamedSamples) else part, order="C")
+    datatype, channels = recording.datatype or _JSON_DATATYPE, recording.channels
+    samples = np.empty((channels, recording.ranges[index][1]), np.complex64)
+    decode_into(samples, bytes(_window(recording, datatype, index)), datatype, channels, range(channels))
+    return samples
+
+
+def _zero_non_finite(samples: NDArray[np.complex64]) -> tuple[tuple[int, str], ...]:
+    """Set the channels with NaN or infinity to zero. Return each of them, with a description of its fault."""
+    faults = []
+    for channel, row in enumerate(samples):
+        if not (finite := np.isfinite(row)).all():
+            first = int(np.argmin(finite))
+            faults.append((channel, f"sample {first} is {row[first]!s}; every I and Q must be a finite float32"))
+            row[:] = 0
+    return tuple(faults)
 
 
 def _held(samples: StreamedSamples) -> NDArray[np.complex64]:

@@ -185,6 +185,9 @@ def _fix(
         "cache_hit": output.cache_hit,
     }
     members.update(assessment.members)
+    if job.recording.absent:
+        absent = [{"id": receiver_id, "reason": reason} for receiver_id, reason in job.recording.absent]
+        members["receivers_ignored"] = [*members["receivers_ignored"], *absent]
     attach_warnings(members, assessment.warnings, with_flags=False)
     if job.headers.warnings:
         attach_warnings(members, {WarningCode.HEADER_IGNORED: "; ".join(job.headers.warnings)})

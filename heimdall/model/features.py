@@ -96,13 +96,17 @@ class FeaturePlan:
 
         Raises:
             MalformedIq: all samples are zero.
+            NonFiniteIq: a receiver's samples are not finite, and too few others remain.
             ReceiverMismatch: a receiver's coordinates are swapped, and too few others remain.
         """
+        spare = 0 if as_it_is else max(len(capture.receivers) - self._contract.receivers.min_present, 0)
+        if len(capture.non_finite) > spare:
+            raise NonFiniteIq("; ".join(f"channel {channel}, {why}" for channel, why in capture.non_finite))
         if as_it_is:
             return self._item(capture, {})
-        spare = len(capture.receivers) - self._contract.receivers.min_present
         swapped = misplaced_receivers(capture.receivers)
-        if len(swapped) > max(spare, 0):
+        unusable = {**swapped, **dict(capture.non_finite)} if capture.non_finite else swapped
+        if len(unusable) > spare:
             raise ReceiverMismatch("; ".join(f"{capture.receivers[at].id}: {why}" for at, why in swapped.items()))
         if self.uses_arrivals and _is_all_constant(capture.samples):
             raise NoCommonSignal(_ALL_ZERO)  # A squelched channel is just quiet, so a stream of them must go on.
@@ -110,9 +114,9 @@ class FeaturePlan:
         if capture.samples.size and not self.uses_arrivals and (dead := dead_channels(capture.samples)):
             if len(dead) == len(capture.samples) and not capture.samples[:, 0].any():
                 raise MalformedIq(_ALL_ZERO)
-            if not self._contract.needs_signals and len(left_out := dict.fromkeys(dead, _DEAD) | swapped) <= spare:
+            if not self._contract.needs_signals and len(left_out := dict.fromkeys(dead, _DEAD) | unusable) <= spare:
                 return self._item(capture, left_out, tuple(swapped))
-        return self._item(capture, swapped, tuple(swapped))
+        return self._item(capture, unusable, tuple(swapped))
 
     def without_outlier(self, tensors: Tensors, index: int, item: Item) -> Item | None:
         """Return the item without the one receiver that puts it far outside the training data, if it can spare that.

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -48,7 +49,12 @@ class ReceiverColumns:
 
     def measure(self, capture: IqCapture) -> ReceiverFeatures:
         """Measure the signal of every channel."""
-        return receiver_features(capture.samples, self._rate(capture), self._spec)
+        return self._features(capture.samples, self._rate(capture))
+
+    def _features(self, samples: NDArray[np.complex64], rate_hz: float) -> ReceiverFeatures:
+        """Measure the signals. Admission lets a recording be slightly short of a chunk; it is then measured whole."""
+        is_short = samples.shape[1] < (self._spec.chunk_samples(rate_hz) or 0)
+        return receiver_features(samples, rate_hz, replace(self._spec, chunk_s=None) if is_short else self._spec)
 
     def arrivals(self, group: ItemGroup) -> GroupArrivals:
         """Return each item's times of arrival, either measured from its IQ or supplied by the job."""
@@ -92,7 +98,7 @@ class ReceiverColumns:
 
     def _signal_columns(self, group: ItemGroup) -> Columns:
         measured = [
-            item.measured or receiver_features(samples, self._rate(item.capture), self._spec)
+            item.measured or self._features(samples, self._rate(item.capture))
             for item, samples in zip(group.items, group.samples, strict=True)
         ]
         # The formulas expect watts, but with the level dBm the samples are in milliwatts.

@@ -20,9 +20,7 @@ from worker.stack import BrokerServer, RedisServer
 MIB = 1024 * 1024
 LARGE = 530_000
 """Number of samples in a 4.2 MB body, which exceeds the worker's message size limit."""
-SETTINGS = {"HEIMDALL_CLAIM_MAX_BYTES": str(8 * MIB), "HEIMDALL_CLAIM_MEMORY_BYTES": str(8 * MIB)} | {
-    "HEIMDALL_MEMORY_BUDGET_BYTES": str(1100 * MIB)
-}
+SETTINGS = {"HEIMDALL_CLAIM_MAX_BYTES": str(8 * MIB), "HEIMDALL_CLAIM_MEMORY_BYTES": str(8 * MIB)}
 
 
 @pytest.fixture(scope="module")
@@ -231,7 +229,6 @@ async def test_per_receiver_files_may_hold_integer_pairs_or_raw_samples(claims: 
 @pytest.mark.parametrize(
     ("name", "changes", "code"),
     [
-        ("missing", {"url": "s3://jobs/iq/nothing.npy"}, "claim_missing"),
         ("elsewhere", {"url": "s3://private/iq/0.npy"}, "claim_refused"),
         ("large", {"size": 9 * MIB}, "too_large"),
         ("changed", {"sha256": "0" * 64}, "claim_mismatch"),
@@ -240,23 +237,38 @@ async def test_per_receiver_files_may_hold_integer_pairs_or_raw_samples(claims: 
 async def test_job_fails_if_one_of_its_referenced_files_is_bad(
     claims: Publisher, store: ObjectStore, name: str, changes: dict[str, object], code: str
 ) -> None:
-    """A missing, forbidden, oversized or modified file fails the job with the matching error code."""
+    """A forbidden, oversized or modified file fails the job with the matching error code."""
     headers = listed(store, name, arrays(12, receivers=7), **changes)
     answer = await claims.locate(b"", headers=headers, sigmf=metadata(7))
     assert answer.code == code, answer.json
 
 
-async def test_job_that_references_inconsistent_files_is_rejected(claims: Publisher, store: ObjectStore) -> None:
-    """A job fails if a file has the wrong length, dtype, shape or header, or if there are too many files."""
-    good, short = arrays(13, receivers=2), arrays(13, n=1000, receivers=2)
-    lies = good[1].replace(b"(1024,)", b"(9024,)")
+async def test_unequal_missing_and_broken_files_still_give_a_fix(claims: Publisher, store: ObjectStore) -> None:
+    """Each receiver that is left out is named with its reason. Once its file is there, a new job uses it."""
+    channels = np.frombuffer(tone(13, channels=6), "<c8").reshape(-1, 6).T
+    files = [saved(channels[0]), saved(channels[1, :1000].astype("<c16")), saved(channels[2, :1010])]
+    files += [saved(channels[3] * np.nan), saved(channels[4])[:-3], saved(channels[5])]
+    urls = [{"url": entry["url"]} for entry in json.loads(listed(store, "kept/unequal", files)["claim"])]
+    store.client.delete_object(Bucket="jobs", Key="iq/kept/unequal/5.npy")
+    result = (await claims.locate(b"", headers={"claim": json.dumps(urls)}, sigmf=metadata(6))).json
+    inline = await claims.locate(channels[:3, :1000].T.tobytes(), sigmf=metadata(3))
+    assert result["position"] == inline.json["position"]
+    reasons = {receiver["id"]: receiver["reason"] for receiver in result["receivers_ignored"]}
+    assert list(reasons) == ["rx3", "rx4", "rx5"]
+    assert ("nan" in reasons["rx3"], "header says" in reasons["rx4"], "not exist" in reasons["rx5"]) == (True,) * 3
+    listed(store, "kept/unequal", files)
+    later = (await claims.locate(b"", headers={"claim": json.dumps(urls)}, sigmf=metadata(6))).json
+    assert [receiver["id"] for receiver in later["receivers_used"]] == ["rx0", "rx1", "rx2", "rx5"]
+
+
+async def test_job_without_a_usable_file_is_rejected(claims: Publisher, store: ObjectStore) -> None:
+    """A job fails if its only file has the wrong shape or header, or if there are too many files."""
+    (good,) = arrays(13, receivers=1)
     cases = [
-        ([good[0], short[1]], "claim_mismatch"),
-        ([good[0], saved(np.ones(1024, "<c16"))], "malformed_iq"),
-        ([good[0], saved(np.ones((2, 512), "<c8"))], "malformed_iq"),
-        ([good[0], lies], "malformed_iq"),
-        ([*good, good[0]], "malformed_metadata"),
+        ([saved(np.ones((2, 512), "<c8"))], "malformed_iq"),
+        ([good.replace(b"(1024,)", b"(9024,)")], "malformed_iq"),
+        ([good, good], "malformed_metadata"),
     ]
     for index, (files, code) in enumerate(cases):
-        answer = await claims.locate(b"", headers=listed(store, f"case{index}", files), sigmf=metadata(2))
+        answer = await claims.locate(b"", headers=listed(store, f"case{index}", files), sigmf=metadata(1))
         assert answer.code == code, answer.json

@@ -20,6 +20,7 @@ from heimdall.support.job_errors import InternalError, JobError, TooLarge
 from heimdall.wire.claim import claimed_digest
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.batch.further_faults import with_further_faults
+from worker.jobs.channels import Fetched
 from worker.jobs.delivery import Delivery
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import ModelVersion
@@ -171,7 +172,10 @@ def _identity(delivery: Delivery, digest: str) -> JobIdentity:
 def _read(delivery: Delivery, body: bytes) -> JobDataset:
     if delivery.content_type == JSON_CONTENT_TYPE:
         return read_json(body)
-    return read_sigmf(delivery.sigmf, body if delivery.fetched is None else delivery.fetched)
+    if (fetched := delivery.fetched) is None:
+        return read_sigmf(delivery.sigmf, body)
+    recording = read_sigmf(fetched.sigmf or delivery.sigmf, fetched.dataset)
+    return recording._replace(absent=tuple((receiver, fault.detail) for receiver, fault in fetched.absent))
 
 
 def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
@@ -184,6 +188,8 @@ def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
 ) -> AdmittedJob | RefusedJob:
     recording = spec.recording
     try:
+        if delivery.fetched and recording.channels < version.model.contract.receivers.min_present:
+            _raise_absent(delivery.fetched)
         version.model.admission.check(recording)
         if recording.batch:
             _check_overlap(recording, rules.max_overlap)
@@ -192,6 +198,13 @@ def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
         parsed = AdmittedJob(delivery, spec, version, (), times, body_digest, ())
         return RefusedJob(delivery, spec.identity, version, job_error(error, delivery), parsed)
     return AdmittedJob(delivery, spec, version, samples_of(spec, times), times, body_digest, keys)
+
+
+def _raise_absent(fetched: Fetched) -> None:
+    """Raise the faults of a claim's unusable files, if it has any. They are why the job has too few receivers."""
+    if fetched.absent:
+        first, *others = (fault for _, fault in fetched.absent)
+        raise type(first)(first.detail).joined(others)  # A new one, as another version may raise it too.
 
 
 def _front_keys(version: ModelVersion, recording: JobDataset, body_digest: bytes) -> list[bytes]:

@@ -372,6 +372,15 @@ class Settings(BaseSettings):
         return self
 
     @model_validator(mode="after")
+    def _leaves_room_for_claims(self) -> Self:
+        """Take the memory for claims from the batches, unless their size has been chosen."""
+        is_chosen = not self.model_fields_set.isdisjoint({"prefetch_count", "max_batch_size"})
+        if self.claim_sources and not is_chosen:
+            smaller = self.shrunk_to(self.memory_budget_bytes)
+            vars(self).update(prefetch_count=smaller.prefetch_count, max_batch_size=smaller.max_batch_size)  # Frozen.
+        return self
+
+    @model_validator(mode="after")
     def _fits(self) -> Self:
         if self.prefetch_count < _BATCHES_PREFETCHED * self.max_batch_size:
             raise ValueError(

@@ -46,6 +46,10 @@ _NO_SEGMENTS: Final = ("", ".", "..")
 Chunks = Iterator[bytes]
 
 
+class StoreMissing(ClaimMissing):
+    """Not only the dataset is missing, but its bucket or its allowed folder, as if a volume is not mounted."""
+
+
 class Store(Protocol):
     """Interface of a storage backend from which external datasets are read."""
 
@@ -78,7 +82,11 @@ class FileStore:
         path = plain_url(url).removeprefix(FILE)
         folder = max((allowed for allowed in self._folders if path.startswith(allowed)), key=len)
         try:
-            descriptor = _open_below(folder, path.removeprefix(folder).split("/"))
+            root = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        except OSError as error:
+            raise _file_error(url, error, StoreMissing) from None
+        try:
+            descriptor = _open_below(root, path.removeprefix(folder).split("/"))
         except OSError as error:
             raise _file_error(url, error) from None
         try:
@@ -90,9 +98,9 @@ class FileStore:
             os.close(descriptor)
 
 
-def _open_below(folder: str, parts: Sequence[str]) -> int:
-    """Open a file inside `folder` one path component at a time, rejecting symbolic links that could escape it."""
-    at = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+def _open_below(folder: int, parts: Sequence[str]) -> int:
+    """Open a file inside an open folder, and close that. Symbolic links are rejected, as they could lead out of it."""
+    at = folder
     for index, part in enumerate(parts):
         # A pipe without a writer would block the open for ever.
         kind = os.O_DIRECTORY if index + 1 < len(parts) else os.O_NONBLOCK
@@ -112,11 +120,11 @@ def _chunks(url: str, descriptor: int) -> Chunks:
         raise _file_error(url, error) from None
 
 
-def _file_error(url: str, error: OSError) -> Exception:
+def _file_error(url: str, error: OSError, missing: type[ClaimMissing] = ClaimMissing) -> Exception:
     if error.errno in (errno.ELOOP, errno.ENOTDIR):
         return ClaimRefused(f"{url} has a symbolic link in its path, or a file in place of a folder")
     if error.errno in (errno.ENOENT, errno.EACCES, errno.EPERM, errno.ENAMETOOLONG):
-        return ClaimMissing(f"{url} does not exist, or this worker lacks the permission to read it")
+        return missing(f"{url} does not exist, or this worker lacks the permission to read it")
     return ClaimUnavailable(f"{url}: {error.strerror}")
 
 
@@ -177,7 +185,8 @@ def _s3_error(url: str, error: Exception) -> Exception:
     response = getattr(error, "response", None)
     code = str(response["Error"].get("Code", "")) if isinstance(response, dict) and "Error" in response else ""
     if code in _NOT_THERE:
-        return ClaimMissing(f"{url} does not exist, or this worker lacks the permission to read it ({code})")
+        missing = StoreMissing if code == "NoSuchBucket" else ClaimMissing
+        return missing(f"{url} does not exist, or this worker lacks the permission to read it ({code})")
     return ClaimUnavailable(f"{url}: the store failed: {type(error).__name__} {error}"[:500])
 
 

@@ -4,8 +4,10 @@ A store may be slow, so no other job waits for a fetch. Each dataset counts agai
 leaves the worker. If the budget is used up, further claims wait.
 
 A claim includes the dataset's size and SHA-256, which error messages never reveal. They prove that the publisher knows
-the data. Otherwise, anyone who knew the URL of another user's dataset could submit it as a job. The files of several
-receivers must be equally long, because truncating them would hide that a receiver had lost samples.
+the data. Otherwise, anyone who knew the URL of another user's dataset could submit it as a job.
+
+If a job has one file per receiver, a missing file costs only its receiver. Every other failure of a store fails the
+job, because a later attempt may get all the files, and so a better fix.
 """
 
 import asyncio
@@ -19,6 +21,7 @@ from typing import Any, Final, TypeVar
 import structlog
 
 from heimdall.support.job_errors import (
+    ClaimMissing,
     ClaimRefused,
     ClaimUnavailable,
     InternalError,
@@ -30,8 +33,8 @@ from heimdall.support.tasks import shield
 from heimdall.wire.claim import Claim, ClaimHeader, claims_of
 from heimdall.wire.job import SIGMF_CONTENT_TYPE
 from heimdall.wire.problems import ProblemError
-from worker.jobs.channels import joined
-from worker.jobs.claim_stores import FILES_AT_ONCE, ClaimStores
+from worker.jobs.channels import MOST_GROWTH, Fetched, joined
+from worker.jobs.claim_stores import FILES_AT_ONCE, ClaimStores, StoreMissing
 from worker.jobs.delivery import Delivery
 from worker.jobs.memory_budget import MemoryBudget
 
@@ -112,7 +115,7 @@ class Claims:
     def forget(self, deliveries: Iterable[Delivery]) -> None:
         """Release the memory reserved for these jobs' datasets, once the worker is done with the jobs."""
         if self._budget.used:
-            self._budget.give(sum(len(delivery.fetched or b"") for delivery in deliveries))
+            self._budget.give(sum(len(delivery.fetched.dataset) for delivery in deliveries if delivery.fetched))
 
     async def _redeem(self, delivery: Delivery, header: ClaimHeader, put: Callable[[Delivery], None]) -> None:
         try:
@@ -126,20 +129,23 @@ class Claims:
         self.progress_at = time.monotonic()
         put(delivery)
 
-    async def _fetch(self, delivery: Delivery, header: ClaimHeader) -> bytes:
+    async def _fetch(self, delivery: Delivery, header: ClaimHeader) -> Fetched:
         """Fetch a job's dataset. Its size stays reserved in the memory budget until `forget` is called."""
         claims = claims_of(header)
         self._check(delivery, claims)
+        found: Sequence[Claim | JobError] = claims
         if any(claim.size is None for claim in claims):
-            claims = await self._in_thread(delivery, claims, partial(self._sized, claims, delivery.publisher))
-        sigmf = None if isinstance(header, Claim) else delivery.headers.sigmf or ""
-        size, dataset = self._size(claims), b""
+            found = await self._in_thread(delivery, claims, partial(self._sized, claims, delivery.publisher))
+        size, kept = self._size(found), 0
+        if not isinstance(header, Claim):
+            size = min(MOST_GROWTH * size, self._max_bytes)
         await self._budget.take(size)
         try:
-            dataset = await self._in_thread(delivery, claims, partial(self._read, claims, delivery.publisher, sigmf))
+            fetched = await self._in_thread(delivery, claims, partial(self._read, delivery, header, found))
+            kept = len(fetched.dataset)
         finally:
-            self._budget.give(size - len(dataset))
-        return dataset
+            self._budget.give(size - kept)
+        return fetched
 
     async def _in_thread(self, delivery: Delivery, claims: Sequence[Claim], ask: Callable[[float], Value]) -> Value:
         """Run a blocking file or S3 call in a thread, with a timeout that starts once a thread is free.
@@ -161,14 +167,29 @@ class Claims:
         except TimeoutError:
             raise ClaimUnavailable(f"{claims[0].url} was not fetched within {self._timeout_s:g} s") from None
 
-    def _sized(self, claims: Sequence[Claim], user: str | None, _: float) -> tuple[Claim, ...]:
-        return tuple(self._files.map(lambda claim: self._stores.sized(claim, user), claims))
+    def _sized(self, claims: Sequence[Claim], user: str | None, _: float) -> list[Claim | JobError]:
+        return self._for_each(claims, lambda claim: self._stores.sized(claim, user))
 
-    def _read(self, claims: Sequence[Claim], user: str | None, sigmf: str | None, ends: float) -> bytes:
-        if sigmf is None:
-            return self._stores.read(claims[0], user, ends)
-        datasets = list(self._files.map(lambda claim: self._stores.read(claim, user, ends), claims))
-        return joined(datasets, [claim.url for claim in claims], sigmf)
+    def _read(self, delivery: Delivery, header: ClaimHeader, found: Sequence[Claim | JobError], ends: float) -> Fetched:
+        files = self._for_each(found, lambda claim: self._stores.read(claim, delivery.publisher, ends))
+        if not isinstance(header, Claim):
+            return joined(files, [claim.url for claim in header], delivery.headers.sigmf or "", self._max_bytes)
+        if isinstance(files[0], JobError):
+            raise files[0]
+        return Fetched(files[0])
+
+    def _for_each(self, claims: Sequence[Claim | JobError], ask: Callable[[Claim], Value]) -> list[Value | JobError]:
+        """Ask the stores about all files at once. A missing file's error takes its place, and any other is raised."""
+
+        def unless_missing(claim: Claim | JobError) -> Value | JobError:
+            try:
+                return claim if isinstance(claim, JobError) else ask(claim)
+            except StoreMissing:
+                raise
+            except ClaimMissing as error:
+                return error.detach_traceback()
+
+        return list(self._files.map(unless_missing, claims))
 
     def _end_read(self, _: asyncio.Future[Any]) -> None:
         self._thread_free.release()
@@ -186,9 +207,9 @@ class Claims:
             self._stores.check_claim(claim, delivery.publisher)
         self._size(claims)
 
-    def _size(self, claims: Sequence[Claim]) -> int:
+    def _size(self, claims: Sequence[Claim | JobError]) -> int:
         """Return the sum of the known dataset sizes. Raise `TooLarge` if it exceeds the limit."""
-        size = sum(claim.size or 0 for claim in claims)
+        size = sum(claim.size or 0 for claim in claims if isinstance(claim, Claim))
         if size > self._max_bytes:
             detail = f"the claimed data has {size} bytes; the limit is {self._max_bytes} (HEIMDALL_CLAIM_MAX_BYTES)"
             raise TooLarge(

@@ -31,6 +31,7 @@ from heimdall.wire.problems import ProblemError
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.message import UNREADABLE, Message
 from worker.amqp.session import AmqpSession
+from worker.jobs.channels import Fetched
 from worker.jobs.encoding import PLAIN, TYPES, decode_body, encoding_of, media_type
 from worker.jobs.reply_to import refuse_reply_to
 
@@ -94,7 +95,7 @@ class Delivery:
     error: JobError | None
     max_body_bytes: int
     received: float
-    fetched: bytes | None = None
+    fetched: Fetched | None = None
 
     @property
     def open(self) -> bool:
@@ -142,7 +143,7 @@ class Delivery:
     @property
     def dataset(self) -> bytes:
         """The message body, or the fetched data if the job refers to an external dataset."""
-        return self.message.body if self.fetched is None else self.fetched
+        return self.message.body if self.fetched is None else self.fetched.dataset
 
     @property
     def compressed(self) -> bool:

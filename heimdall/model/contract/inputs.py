@@ -1,5 +1,6 @@
 """The `inputs` and `measurement` sections of a model contract, which define how each input is computed."""
 
+import math
 from typing import Annotated, Final, Literal, Self, get_args
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
@@ -10,6 +11,8 @@ from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec, PeakSpec
 Axis = Literal["batch", "receiver", "mel", "frame", "sample", "column", "iq"]
 Number = Annotated[float, Field(allow_inf_nan=False)]
 Positive = Annotated[float, Field(gt=0, allow_inf_nan=False)]
+_WHOLE_CHUNK: Final = 0.99
+"""Share of a chunk that a recording must fill. Recorders stop a few samples early; 1 % lowers a peak by 0.04 dB."""
 
 
 class Document(BaseModel):
@@ -294,7 +297,7 @@ class Measurement(Document):
         le=60,
         description=(
             "Length of a chunk, in seconds. Measurements are averaged over the chunks. If null, one DFT covers all "
-            "samples."
+            "samples. A recording that is up to 1 % short of a chunk counts as one."
         ),
     )
     max_chunks: int | None = Field(
@@ -321,5 +324,5 @@ class Measurement(Document):
         )
 
     def required_samples(self, sample_rate_hz: float) -> int:
-        """Return the number of samples in one chunk, or 0 if the measurement is not chunked."""
-        return self.spec.chunk_samples(sample_rate_hz) or 0
+        """Return the number of samples that count as one chunk, or 0 if the measurement is not chunked."""
+        return math.ceil(_WHOLE_CHUNK * (self.spec.chunk_samples(sample_rate_hz) or 0))

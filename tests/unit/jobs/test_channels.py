@@ -1,11 +1,86 @@
 """Tests of joining single-channel datasets into one multi-channel dataset."""
 
+import io
+import json
 import struct
 
+import numpy as np
 import pytest
 
-from heimdall.support.job_errors import MalformedIq
+from heimdall.jobs.reading import read_sigmf
+from heimdall.jobs.recording import decode_capture
+from heimdall.support.job_errors import ClaimMissing, MalformedIq, TooLarge
+from tests.support.models import metadata
 from worker.jobs.channels import joined
+
+IQ = (np.arange(8 * 100).reshape(4, 100, 2) / 2**15).view("<c16")[..., 0]
+"""Four channels whose samples all differ, and are exact in every datatype."""
+
+
+def saved(array):
+    """Return the bytes that `numpy.save` writes for an array."""
+    file = io.BytesIO()
+    np.save(file, array)
+    return file.getvalue()
+
+
+def pairs(samples):
+    """Return complex samples as 16-bit pairs of I and Q."""
+    return (samples.view("<f8").reshape(-1, 2) * 2**15).astype("<i2")
+
+
+def join(files, stated=None, max_bytes=10_000):
+    """Join files, and return the capture that a model would get, and the reasons for the absent receivers."""
+    sigmf = json.dumps(stated or metadata(len(files)))
+    fetched = joined(files, [f"s3://iq/{index}" for index in range(len(files))], sigmf, max_bytes)
+    capture = decode_capture(read_sigmf(fetched.sigmf or sigmf, fetched.dataset), 0)
+    return capture, {receiver: fault.detail for receiver, fault in fetched.absent}
+
+
+def test_files_of_different_lengths_and_types_give_their_common_part():
+    """Each channel keeps its values and its start, whatever its file's type."""
+    files = [saved(IQ[0]), saved(IQ[1, :97].astype(">c8")), saved(pairs(IQ[2])), IQ[3, :99].astype("<c8").tobytes()]
+    capture, absent = join(files)
+    np.testing.assert_array_equal(capture.samples, IQ[:, :97])
+    assert absent == {}
+
+
+@pytest.mark.parametrize(
+    ("file", "reason"),
+    [
+        (ClaimMissing("it does not exist"), "does not exist"),
+        (b"", "has no samples"),
+        (saved(IQ[1])[:-5], "its header says"),
+        (saved(np.ones(100)), "must be (N,) complex64"),
+        (saved(IQ[1, :10]), "only 10 samples"),
+    ],
+)
+def test_receiver_without_a_usable_file_is_taken_out(file, reason):
+    """The other receivers keep their own samples, at full length."""
+    capture, absent = join([saved(IQ[0]), file, saved(IQ[2]), saved(IQ[3])])
+    np.testing.assert_array_equal(capture.samples, IQ[[0, 2, 3]])
+    assert [receiver.id for receiver in capture.receivers] == ["rx0", "rx2", "rx3"]
+    assert list(absent) == ["rx1"]
+    assert reason in absent["rx1"]
+
+
+def test_fragment_is_kept_if_a_fix_needs_its_receiver():
+    """Of three files, none is given up for being short."""
+    capture, _ = join([saved(IQ[0]), saved(IQ[1, :10]), saved(IQ[2])])
+    assert capture.samples.shape == (3, 10)
+
+
+def test_receiver_without_a_name_cannot_be_taken_out():
+    """The channels after it would be mistaken for other receivers."""
+    unnamed = {"global": {"core:datatype": "cf32_le", "core:num_channels": 2}}
+    with pytest.raises(ClaimMissing):
+        join([ClaimMissing("it does not exist"), saved(IQ[1])], unnamed)
+
+
+def test_converted_files_must_fit_the_limit():
+    """The limit holds for what is kept in memory, which a conversion can make larger than the files."""
+    with pytest.raises(TooLarge, match="HEIMDALL_CLAIM_MAX_BYTES"):
+        join([saved(pairs(IQ[0])), saved(IQ[1].astype("<c8"))], max_bytes=1599)
 
 
 @pytest.mark.parametrize("header", ["{'descr': '<c8', 'shape': (", "{'descr': '<c8', 7: 1}", "{[]: 1}", "\0"])
@@ -13,4 +88,4 @@ def test_corrupt_numpy_header_raises_malformed_iq(header: str) -> None:
     """NumPy raises many exception types for a corrupt header, and none may become an internal error."""
     dataset = b"\x93NUMPY\x01\x00" + struct.pack("<H", len(header)) + header.encode()
     with pytest.raises(MalformedIq, match="not a readable numpy array"):
-        joined([dataset], ["s3://iq/x.npy"], '{"global": {"core:datatype": "cf32_le"}}')
+        joined([dataset], ["s3://iq/x.npy"], '{"global": {"core:datatype": "cf32_le"}}', 1000)

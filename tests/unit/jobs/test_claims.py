@@ -20,11 +20,13 @@ from pydantic import ValidationError
 from heimdall.support.job_errors import ClaimMissing, ClaimRefused, ClaimUnavailable, JobError
 from heimdall.wire.claim import Claim
 from heimdall.wire.problems import ErrorCode
+from tests.support.models import metadata
 from tests.support.object_store import LOGIN
 from tests.support.runs import delivered
 from tests.support.waiting import until
 from tests.unit.jobs.messages import Message
 from worker.config import Settings
+from worker.jobs.channels import Fetched
 from worker.jobs.claim_stores import Chunks, ClaimStores, S3Store
 from worker.jobs.claims import FETCHES_AT_ONCE, Claims
 from worker.jobs.delivery import Delivery
@@ -143,7 +145,7 @@ async def test_claim_check_without_a_digest_is_accepted_only_from_an_immutable_s
     delivery = with_headers({"claim": stated})
     delivery = await redeemed(under_test, delivery)
     assert (delivery.error and delivery.error.code) == code
-    assert delivery.fetched == (None if code else BODY)
+    assert delivery.fetched == (None if code else Fetched(BODY))
 
 
 async def test_size_limit_applies_even_if_the_claim_check_specifies_no_size(folder: Path) -> None:
@@ -178,7 +180,7 @@ async def test_files_of_a_job_are_fetched_concurrently() -> None:
     delivery = with_headers({"claim": json.dumps([entry] * 7), "sigmf": sigmf})
     delivery = await redeemed(claims(Meeting()), delivery)
     assert delivery.error is None
-    assert len(delivery.fetched or b"") == 7 * len(BODY)
+    assert len(delivery.dataset) == 7 * len(BODY)
 
 
 def test_disk_read_error_raises_claim_unavailable(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -223,7 +225,7 @@ async def test_referenced_dataset_is_fetched_or_gives_a_specific_error_code(
     """A valid claim check yields the referenced dataset, and an invalid one yields a specific error code."""
     delivery = await redeemed(claims(SlowStore()), delivery)
     if code is None:
-        assert delivery.fetched == BODY
+        assert delivery.dataset == BODY
     else:
         assert delivery.error is not None
         assert delivery.error.code is code
@@ -291,7 +293,7 @@ async def test_slow_fetch_does_not_delay_other_jobs() -> None:
     under_test.take(plain, order.append)
     assert order == [plain]
     await under_test.drain()
-    assert order == [plain, replace(slow, fetched=BODY)]
+    assert order == [plain, replace(slow, fetched=Fetched(BODY))]
 
 
 async def test_hanging_object_store_is_reported_as_unavailable_after_the_timeout(
@@ -336,7 +338,7 @@ async def test_object_size_lookup_counts_as_progress_for_the_liveness_check() ->
     fetching = asyncio.create_task(redeemed(under_test, delivery))
     await until(lambda: len(store.requested) == 2)
     assert under_test.progress_at > before
-    assert (await fetching).fetched == BODY
+    assert (await fetching).dataset == BODY
 
 
 async def test_fetch_waits_for_room_in_the_memory_budget() -> None:
@@ -354,7 +356,7 @@ async def test_fetch_waits_for_room_in_the_memory_budget() -> None:
     lost.session.lost.set()
     under_test.forget([first])
     await under_test.drain()
-    assert ([delivery.fetched for delivery in done], len(store.requested)) == ([None, BODY], 3)
+    assert ([delivery.fetched for delivery in done], len(store.requested)) == ([None, Fetched(BODY)], 3)
 
 
 @pytest.mark.usefixtures("no_garbage_collector")
@@ -451,7 +453,7 @@ def test_allow_list_setting_is_parsed_into_url_prefixes() -> None:
         ({"claim_sources": "s3://jobs/iq-{user}"}, "must stand alone"),
         ({"claim_max_bytes": 2**27}, "HEIMDALL_CLAIM_MAX_BYTES .* could never be fetched"),
         ({"claim_timeout_s": 60}, "HEIMDALL_CLAIM_TIMEOUT_S .* HEIMDALL_LIVE_TIMEOUT_S .* liveness probe"),
-        ({"memory_budget_bytes": 2**30}, "HEIMDALL_CLAIM_MEMORY_BYTES"),
+        ({"memory_budget_bytes": 2**30, "max_batch_size": 32}, "HEIMDALL_CLAIM_MEMORY_BYTES"),
     ],
 )
 def test_invalid_claim_settings_are_rejected(changes: dict[str, object], message: str) -> None:
@@ -482,3 +484,38 @@ def test_s3_checksums_default_to_when_required(monkeypatch: pytest.MonkeyPatch) 
     config = S3Store()._connected().meta.config
     assert config.request_checksum_calculation == "when_supported"
     assert config.response_checksum_validation == "when_required"
+
+
+def test_allowing_a_source_needs_no_other_setting() -> None:
+    """The batches make room for claims, so the worker needs no more memory than it does without them."""
+    plain, claiming = Settings(), Settings.model_validate({"claim_sources": "file:///data/iq"})
+    assert claiming.memory_budget_bytes == plain.memory_budget_bytes
+    assert (claiming.prefetch_count, claiming.max_batch_size) == (88, 22)
+
+
+@pytest.mark.parametrize(
+    ("last", "code"),
+    [("here/gone", None), ("here/broken", "claim_unavailable"), ("unmounted/0", "claim_missing")],
+)
+async def test_missing_file_costs_its_receiver_but_a_failing_store_fails_the_job(
+    last: str, code: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A fix from fewer receivers is given only if waiting for the store would not give a better one."""
+    (tmp_path / "here").mkdir()
+    for name in ("0", "broken"):
+        (tmp_path / "here" / name).write_bytes(BODY)
+    real_open = os.open
+
+    def open_unless_broken(name: str, flags: int, **more: int) -> int:
+        if name == "broken":
+            raise OSError(errno.EIO, "Input/output error")
+        return real_open(name, flags, **more)
+
+    monkeypatch.setattr(os, "open", open_unless_broken)
+    sources = [(tmp_path / name).as_uri() for name in ("here", "unmounted")]
+    under_test = Claims(ClaimStores.of(sources, sources), max_bytes=10_000, memory_bytes=10_000, timeout_s=60.0)
+    listed = [{"url": (tmp_path / name).as_uri()} for name in ("here/0", "here/0", "here/0", last)]
+    delivery = await redeemed(under_test, with_headers({"claim": json.dumps(listed), "sigmf": json.dumps(metadata(4))}))
+    assert (delivery.error and delivery.error.code) == code
+    if delivery.fetched:
+        assert [receiver for receiver, _ in delivery.fetched.absent] == ["rx3"]

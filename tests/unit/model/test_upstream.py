@@ -137,8 +137,18 @@ def test_recording_shorter_than_one_chunk_is_rejected(tmp_path):
     The error names the required number of samples.
     """
     version = loaded(triangulation_model(), tmp_path)
-    with pytest.raises(TooFewSamples, match="needs at least 10000"):
+    with pytest.raises(TooFewSamples, match="needs at least 9900"):
         located(version, recording(7, NETWORK, "full scale", seconds=0.1))
+
+
+def test_recording_slightly_short_of_one_chunk_is_measured_whole(tmp_path):
+    """A recorder that stops 30 samples early gives the powers of a whole chunk."""
+    model = loaded(triangulation_model(), tmp_path).model
+    heard = recording(7, NETWORK, "full scale", seconds=0.2)
+    whole = read_sigmf(orjson.dumps(heard.sigmf()), heard.body())
+    short = whole._replace(ranges=((0, 9970),))
+    model.admission.check(short)
+    np.testing.assert_allclose(model.item(short).measured.power_dbm, model.item(whole).measured.power_dbm, atol=0.04)
 
 
 MATTERING = [

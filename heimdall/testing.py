@@ -230,6 +230,7 @@ def _refusal(job: ReceivedJob, code_or_reason: str, detail: str) -> RawReply:
         reason=code_or_reason if code_or_reason in REASON_TABLE else None,
         job_id=job.job_id,
         session_id=job.headers.get("session_id"),
+        context=JobHeaders.model_validate(job.headers).context,
         retriable=row.retriable,
     )
     return RawReply(PROBLEM_CONTENT_TYPE, problem.model_dump_json().encode())

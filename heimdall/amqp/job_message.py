@@ -1,11 +1,13 @@
 """Build and validate the AMQP messages that carry jobs."""
 
+import json
 import re
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, get_args
 
 import orjson
@@ -21,6 +23,7 @@ from heimdall.support.option import Option
 from heimdall.text.quantities import MAY_BE_METRES, parse_length_m, parse_place
 from heimdall.transmission import frame_of_job
 from heimdall.wire.claim import Claim
+from heimdall.wire.context import CONTEXT_HEADER, read_context
 from heimdall.wire.geo import Point
 from heimdall.wire.job import (
     JOB_ID,
@@ -50,6 +53,8 @@ _PERSISTENT: Final = 2
 _URGENT: Final = 9  # The highest priority of AMQP 0-9-1.
 _KEPT_OF_ID: Final = 100
 _DECIMALS: Final = 9  # AMQP decimals are a 32-bit integer and a power of ten.
+_compact_json: Final = partial(json.dumps, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+"""Refuses NaN, for which orjson would silently write null."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +128,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
     compact: bool = False,
     truth: Place | None = None,
     within: Within | None = None,
+    context: Mapping[str, Any] | str | None = None,
     priority: Priority | None = None,
     reply_to: str | None = REPLY_TO,
     max_body_bytes: int = MAX_BODY_BYTES,
@@ -139,6 +145,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
         compact: whether to omit the GeoJSON features from the result.
         truth: the transmitter's ground-truth position.
         within: the area in which the transmitter is known to be.
+        context: the caller's own fields, which come back with the outcome.
         priority: whether the job overtakes normal ones. By default, it does not.
         reply_to: the reply address, or None if no reply is wanted.
         max_body_bytes: maximum size of the body.
@@ -169,6 +176,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
         within=within and within.model_dump_json(exclude_none=True),
         sigmf=sigmf,
         **truth_headers(truth, frame),
+        **context_headers(context),
     )
 
 
@@ -249,6 +257,25 @@ def _split_sigma(text: str, what: str | Option) -> tuple[str, float]:
     if not 0 <= sigma_m <= MAX_TRUTH_SIGMA_M:
         raise CaptureError(Message(what, f" {text!r}: sigma must be from 0 to {MAX_TRUTH_SIGMA_M / 1000:.0f}km"))
     return place, sigma_m
+
+
+def context_headers(context: Mapping[str, Any] | str | None) -> dict[str, str]:
+    """Return the message header for a job's context, which is given as a mapping or as JSON text.
+
+    Raises:
+        CaptureError: the context is not valid.
+    """
+    if context is None:
+        return {}
+    try:
+        text = context if isinstance(context, str) else _compact_json(dict(context))
+    except (TypeError, ValueError) as error:
+        raise CaptureError(f"the context cannot be written as a JSON object: {error}") from None
+    try:
+        read_context(text)
+    except ValueError as error:
+        raise CaptureError(f"the context {error}") from None
+    return {CONTEXT_HEADER: text}
 
 
 def with_claim(job: JobMessage, claim: Claim) -> JobMessage:

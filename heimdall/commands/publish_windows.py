@@ -257,6 +257,7 @@ class Publishing:
                 confidence=options.get("confidence"),
                 truth=options.get("truth") if is_whole else None,  # Otherwise the window would count twice.
                 within=options.get("within"),
+                context=options.get("context") if is_whole else None,
                 priority=options.get("priority") or "normal",
                 timeout=self._how.ask_s,
                 expire=False,  # The job may wait for the first worker to start and must not expire.

@@ -21,6 +21,7 @@ from heimdall.gateway.submission import TRACE_HEADERS
 from heimdall.gateway.swagger import add_swagger_ui
 from heimdall.gateway.tokens import Role
 from heimdall.support.http_server import Guard
+from heimdall.wire.context import CONTEXT_HEADER
 from heimdall.wire.job import JSON_CONTENT_TYPE, SessionId
 from heimdall.wire.time import format_datetime_ns
 
@@ -91,7 +92,14 @@ def make_app(gateway: Gateway) -> ASGIApp:
             served,
             allow_origins=options.origins,
             allow_methods=["GET", "POST"],
-            allow_headers=["Authorization", "Content-Type", "Idempotency-Key", "Last-Event-ID", *TRACE_HEADERS],
+            allow_headers=[
+                "Authorization",
+                "Content-Type",
+                "Idempotency-Key",
+                "Last-Event-ID",
+                CONTEXT_HEADER,
+                *TRACE_HEADERS,
+            ],
             expose_headers=["Retry-After"],
         )
         shared.allow_private_network = True  # Not an argument, which Starlette before 0.51 does not know.

@@ -11,6 +11,7 @@ from heimdall.files.reading import ReadOptions, Window
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.receivers.given import given_receivers
 from heimdall.text.quantities import parse_quantity
+from heimdall.wire.context import MAX_CONTEXT_BYTES
 from heimdall.wire.job import MAX_CONFIDENCES, ConfidenceLevel, Priority, SessionId
 from heimdall.wire.sigmf import MAX_CHANNELS
 from heimdall.wire.time import parse_datetime_ns
@@ -43,6 +44,13 @@ class JobQuery(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     session_id: SessionId | None = Field(None, description="A label that groups the fixes of one transmitter.")
+    context: Annotated[str, Field(max_length=MAX_CONTEXT_BYTES)] | None = Field(
+        None,
+        description=(
+            "Your own fields, as a JSON object of at most 1 KiB. They come back as `context`. The HTTP header "
+            "`Heimdall-Context` does the same."
+        ),
+    )
     confidence: Annotated[list[ConfidenceLevel], Field(max_length=MAX_CONFIDENCES)] = Field(
         [], description="Confidence levels of the ellipses; default: 0.68 and 0.95."
     )

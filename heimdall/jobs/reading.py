@@ -46,6 +46,7 @@ This size is enough to describe over 100 receivers.
 NO_SIGMF_HEADER: Final = (
     f"the header `sigmf` is missing: set it to the recording's metadata as JSON text, as in {{{example('global')}}}"
 )
+SIGMF_INSTEAD_OF_JSON: Final = "publish a SigMF Recording (application/octet-stream) instead"
 _TIME: Final = re.compile(r'datetime": ?"([^"]*)"')
 _ANY_TIME: Final = "1970-01-01T00:00:00Z"
 _PAIR: Final = 2  # [i, q]
@@ -110,10 +111,7 @@ def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> JobDataset:
         NonFiniteIq: a number exceeds single precision.
     """
     if len(body) > limit:
-        raise TooLarge(
-            f"the JSON body has {len(body)} bytes, but the limit is {limit}: publish a SigMF Recording "
-            "(application/octet-stream) instead"
-        )
+        raise TooLarge(f"the JSON body has {len(body)} bytes, but the limit is {limit}: {SIGMF_INSTEAD_OF_JSON}")
     may_be_bloated = len(body) > 2 * _MOST_VALUES
     if (quick := read_json_iq(body)) is not None and not _has_arrivals(quick.document):
         if may_be_bloated:

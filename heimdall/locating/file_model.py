@@ -98,7 +98,7 @@ class FileModel:
         try:
             recording, digest = read_job(content)
         except JobError as error:
-            return _refusal(error.problem(job_id) | {"session_id": headers.session_id})
+            return _refusal(error.problem(job_id) | {"session_id": headers.session_id, "context": headers.context})
         spec = JobSpec.of(job_id, recording, headers, digest_with(digest, headers.within), None)
         try:
             self.model.admission.check(recording)

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from itertools import compress
-from typing import Self
+from typing import Any, Self
 
 import numpy as np
 
@@ -27,6 +27,7 @@ class JobIdentity:
     session_id: str | None
     publisher: str | None
     input_digest: str
+    context: dict[str, Any] | None = None
 
 
 @record
@@ -65,7 +66,7 @@ class JobSpec:
     @property
     def identity(self) -> JobIdentity:
         """The fields that identify this job in an error reply."""
-        return JobIdentity(self.job_id, self.session_id, self.publisher, self.input_digest)
+        return JobIdentity(self.job_id, self.session_id, self.publisher, self.input_digest, self.headers.context)
 
 
 @record

@@ -60,6 +60,7 @@ class Members(FixMembers, total=False):
     center_frequency_hz: float | None
     input_digest: str
     publisher: str | None
+    context: Json
     source: str
     pooled: int
     sample: int

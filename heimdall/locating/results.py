@@ -127,12 +127,14 @@ def problem_members(error: JobError, job: JobIdentity, sample: int | None = None
     """Build the problem details document for a job that failed as a whole."""
     problem = error.problem(job.job_id)
     problem |= {"session_id": job.session_id, "publisher": job.publisher, "input_digest": job.input_digest}
+    if job.context is not None:
+        problem["context"] = job.context
     return problem if sample is None else problem | {"sample": sample}
 
 
 def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
     spec = job.spec
-    return {
+    about: Members = {
         "job_id": spec.job_id,
         "session_id": spec.session_id,
         "capture_time": spec.capture_time,
@@ -144,6 +146,9 @@ def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
         "input_digest": spec.input_digest,
         "publisher": spec.publisher,
     }
+    if spec.headers.context is not None:
+        about["context"] = spec.headers.context
+    return about
 
 
 def _write_samples(job: LocatedJob, answers: Sequence[Members], deferred: _Deferred, *, stale: bool) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Protocol, Unpack, cast
 
 from pydantic import ValidationError
 
-from heimdall.amqp.job_message import check_job_id, check_priority, new_job_id, truth_headers
+from heimdall.amqp.job_message import check_job_id, check_priority, context_headers, new_job_id, truth_headers
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.options import JobOptions, check_options, with_priority
@@ -57,6 +57,7 @@ def locate_batch(
         CaptureError: an option is not valid.
     """
     check_options(options, JobOptions.__annotations__)
+    context_headers(options.get("context"))  # One error for the option, not one for each job.
     requests = before_transport(batch, options, review)
     valid = [request for request in requests if request.error is None]
     if (truth := options.get("truth")) is not None:  # One error for the option, not one for each job.
@@ -146,6 +147,7 @@ def _headers(options: JobOptions) -> JobHeaders:
     check_priority(options.get("priority"))  # It has no effect here, but a test should not pass with a wrong one.
     headers = {name: options.get(name) for name in ("session_id", "confidence", "continue_on_error")}
     headers["answer"] = "compact" if options.get("compact") else None
+    headers |= context_headers(options.get("context"))
     try:
         return JobHeaders.model_validate({name: value for name, value in headers.items() if value is not None})
     except ValidationError as error:

@@ -20,6 +20,7 @@ from pydantic import (
 )
 
 from heimdall.wire.claim import ClaimHeader
+from heimdall.wire.context import CONTEXT_HEADER, ContextText
 from heimdall.wire.geo import Receiver
 from heimdall.wire.labels import TRUTH_SIGMA_HEADER
 from heimdall.wire.sigmf import MAX_CHANNELS, MAX_SAMPLES_PER_JOB
@@ -107,6 +108,14 @@ class JobHeaders(BaseModel):
     )
     within: Json[Within] | None = Field(
         None, description="The search area, a circle that contains the transmitter, as JSON text."
+    )
+    context: ContextText | None = Field(
+        None,
+        alias=CONTEXT_HEADER,
+        description=(
+            "The publisher's own fields, as the JSON text of an object of at most 1 KiB. They come back as `context` "
+            "in the result, the error and the events."
+        ),
     )
     # These two are not checked here, because they never fail a job.
     truth: SkipValidation[str | None] = Field(

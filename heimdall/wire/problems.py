@@ -12,6 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field, WithJsonSchema
 
 from heimdall.wire.base import WireModel
 from heimdall.wire.batch_items import RepeatedInferenceTime, RepeatedTimestamp, RepeatedVersion
+from heimdall.wire.context import ReturnedContext
 
 PROBLEM_TYPE_PREFIX: Final = "urn:heimdall:problem:"
 _CODE: Final = "[a-z][a-z0-9_]{0,63}"
@@ -119,8 +120,8 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.TOO_LARGE,
             "The body, the metadata or the number of samples exceeds its limit",
-            "Send a shorter recording, or fewer receivers. JSON bodies are for small tests; use SigMF for everything "
-            "else.",
+            "Send 16-bit samples (ci16_le), a claim check or a shorter recording, or raise HEIMDALL_MAX_BODY_BYTES. "
+            "JSON bodies are for small tests. If the result is too large, ask for a compact answer.",
         ),
         ErrorRow(
             ErrorCode.UNSUPPORTED_DATATYPE,
@@ -266,6 +267,7 @@ class Problem(WireModel):
     sample: int | None = Field(None, description="Index of the sample within a batch job.", ge=0)
     input_digest: str | None = Field(None, description="Digest of the publisher's name and the job's input.")
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")
+    context: ReturnedContext = None
     model_version: RepeatedVersion = None
     inference_time_ms: RepeatedInferenceTime = None
     timestamp: RepeatedTimestamp = None

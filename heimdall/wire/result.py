@@ -8,6 +8,7 @@ from pydantic import Field
 
 from heimdall.wire.base import WireModel
 from heimdall.wire.batch_items import RepeatedInferenceTime, RepeatedTimestamp, RepeatedVersion
+from heimdall.wire.context import ReturnedContext
 from heimdall.wire.geo import Latitude, Longitude, Point
 from heimdall.wire.job import MAX_CONFIDENCE
 from heimdall.wire.presenter import presenter
@@ -324,6 +325,7 @@ class JobFields(WireModel):
     )
     input_digest: InputDigest
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")
+    context: ReturnedContext = None
 
 
 class Presentable:

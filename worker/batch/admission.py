@@ -166,7 +166,8 @@ def _digests(delivery: Delivery, body: bytes) -> tuple[bytes, str]:
 
 
 def _identity(delivery: Delivery, digest: str) -> JobIdentity:
-    return JobIdentity(delivery.job_id, delivery.headers.session_id, delivery.publisher, digest)
+    headers = delivery.headers
+    return JobIdentity(delivery.job_id, headers.session_id, delivery.publisher, digest, headers.context)
 
 
 def _read(delivery: Delivery, body: bytes) -> JobDataset:

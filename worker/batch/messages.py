@@ -17,9 +17,9 @@ import pamqp.encode
 from heimdall.support.job_errors import TooLarge
 from heimdall.wire import events
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
+from heimdall.wire.context import CONTEXT_HEADER, MAX_CONTEXT_BYTES
 from heimdall.wire.job import JOB_HEADERS, MAX_SESSION_ID, MAX_SIGMF_HEADER_BYTES
 from heimdall.wire.problems import Disposition, ProblemError, error_row
-from heimdall.wire.result import JobFields
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.publishing import Publication
 from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY
@@ -38,8 +38,6 @@ MAX_BATCH_JOB_IDS: Final = 32
 An ID has up to 128 characters, and the broker closes the connection if the headers exceed 128 KiB.
 """
 _LIBRARIES: Final = ("heimdall-worker", "onnxruntime", "numpy")
-_JOB_FIELDS: Final = tuple(JobFields.model_fields)
-"""Names of the JSON fields that describe a whole job, and are copied into the event for each of its batch items."""
 # Headers that are dropped in this order if a dead letter's headers do not fit into one frame.
 _SHED: Final = (
     "heimdall-reason",
@@ -49,7 +47,11 @@ _SHED: Final = (
     "heimdall-publisher",
 )
 _MAX_VALUE_BYTES: Final = 4 * MAX_SESSION_ID
-_MAX_BYTES: Final = {"sigmf": MAX_SIGMF_HEADER_BYTES, "claim": MAX_CLAIM_HEADER_BYTES}
+_MAX_BYTES: Final = {
+    "sigmf": MAX_SIGMF_HEADER_BYTES,
+    "claim": MAX_CLAIM_HEADER_BYTES,
+    CONTEXT_HEADER: MAX_CONTEXT_BYTES,
+}
 _MAX_REASON: Final = 1000
 _MAX_ENCODING: Final = 40
 """Maximum length of a dead letter's `content_encoding`, in characters.
@@ -98,18 +100,11 @@ def event_publications(answer: Answer) -> list[Publication]:
 def event_bodies(outcome: Outcome) -> Iterator[tuple[str, bytes]]:
     """Yield an event's routing key and body for each batch item in a job's result or error."""
     timestamp = format_datetime_ns(time.time_ns())
-    if not outcome.batch:
+    if outcome.batch:
+        yield from events.events_of_batch(orjson.loads(outcome.body), timestamp)
+    else:
         key = events.FAILED if outcome.error else events.COMPLETE
-        yield key, _event(key, timestamp, orjson.Fragment(outcome.body))
-        return
-    document = orjson.loads(outcome.body)
-    shared = {name: document.get(name) for name in _JOB_FIELDS}
-    for prediction in document["predictions"]:
-        if "code" in prediction:
-            origin = {name: shared[name] for name in ("session_id", "publisher")}
-            yield events.FAILED, _event(events.FAILED, timestamp, prediction | origin)
-        else:
-            yield events.COMPLETE, _event(events.COMPLETE, timestamp, shared | prediction)
+        yield key, events.event_body(key, timestamp, orjson.Fragment(outcome.body))
 
 
 def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Publication:
@@ -185,10 +180,6 @@ def _should_publish(answer: Answer) -> bool:
     published only for a redelivered message, because the first attempt may have been interrupted.
     """
     return answer.outcome.fresh or answer.delivery.message.redelivered
-
-
-def _event(key: str, timestamp: str, data: Any) -> bytes:
-    return orjson.dumps({"event": key, "timestamp": timestamp, "data": data})
 
 
 def _headers_for_replay(raw: Mapping[str, Any]) -> dict[str, Any]:

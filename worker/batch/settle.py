@@ -146,8 +146,8 @@ class Settler:
         size, limit = len(answer.outcome.body), self.policy.max_outcome_bytes
         if size > limit:
             detail = (
-                f"the result has {size} bytes; the limit is {limit}: send fewer windows per job, or request fewer "
-                "confidence levels"
+                f"the result has {size} bytes; the limit is {limit}: ask for a compact answer (the header `answer`), "
+                "send fewer windows per job, request fewer confidence levels, or raise HEIMDALL_MAX_OUTCOME_BYTES"
             )
             return error_answer(answer, TooLarge(detail))
         if self._shares is not None and not self._shares.admits(answer.identity.publisher, size):

@@ -211,7 +211,10 @@ class Claims:
         """Return the sum of the known dataset sizes. Raise `TooLarge` if it exceeds the limit."""
         size = sum(claim.size or 0 for claim in claims if isinstance(claim, Claim))
         if size > self._max_bytes:
-            detail = f"the claimed data has {size} bytes; the limit is {self._max_bytes} (HEIMDALL_CLAIM_MAX_BYTES)"
+            detail = (
+                f"the claimed data has {size} bytes; the limit is {self._max_bytes}: store 16-bit samples (ci16_le) or "
+                "a shorter recording, or raise HEIMDALL_CLAIM_MAX_BYTES"
+            )
             raise TooLarge(
                 detail, [ProblemError(detail=detail, pointer="headers/claim/size", expected=self._max_bytes)]
             )

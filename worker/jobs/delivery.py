@@ -9,10 +9,11 @@ from typing import Any, Final
 
 from pydantic import TypeAdapter, ValidationError
 
-from heimdall.jobs.reading import NO_SIGMF_HEADER
+from heimdall.jobs.reading import NO_SIGMF_HEADER, SIGMF_INSTEAD_OF_JSON
 from heimdall.jobs.records import record
 from heimdall.support.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
+from heimdall.wire.context import CONTEXT_HEADER
 from heimdall.wire.control import Overload
 from heimdall.wire.job import (
     CALLER_HEADER,
@@ -21,6 +22,7 @@ from heimdall.wire.job import (
     JSON_CONTENT_TYPE,
     LENIENT_HEADERS,
     MAX_CORRELATION_ID,
+    MAX_JSON_BODY_BYTES,
     MAX_SIGMF_HEADER_BYTES,
     MIN_URGENT_PRIORITY,
     REFUSED_HEADER,
@@ -219,18 +221,18 @@ def _why_late(published: datetime | None, deadline_ms: int, delivered_ms: float)
 def _read_envelope(message: Message, job_id: str | None, max_body_bytes: int) -> tuple[JobHeaders, list[JobError]]:
     """Validate the properties, headers and body size. Return the parsed headers and all errors.
 
-    Default headers are returned if they, the properties or the size are not valid.
+    If they, the properties or the size are not valid, all headers but the context have their defaults.
     """
     errors: list[JobError] = list(map(MalformedEnvelope, _property_faults(message, job_id)))
     if len(message.body) > max_body_bytes:
-        detail = f"the body has {len(message.body)} bytes; the limit is {max_body_bytes}"
-        errors.append(TooLarge(detail, [ProblemError(detail=detail, pointer="body", expected=max_body_bytes)]))
+        errors.append(_too_large(message, max_body_bytes))
     headers = _DEFAULTS
     try:
-        parsed = _read_headers(message.headers)
-        headers = _DEFAULTS if errors else parsed
+        headers = _read_headers(message.headers)
     except JobError as error:
         errors.append(error.detach_traceback())
+    if errors:
+        headers = _context_only(message.headers)
     try:
         if encoding_of(message.content_encoding) is not None and headers.claim is not None:
             errors.append(
@@ -241,6 +243,26 @@ def _read_envelope(message: Message, job_id: str | None, max_body_bytes: int) ->
     except JobError as error:
         errors.append(error.detach_traceback())
     return headers, errors
+
+
+def _too_large(message: Message, max_body_bytes: int) -> TooLarge:
+    limit = max_body_bytes
+    cure = (
+        "send 16-bit samples (ci16_le), store the dataset and send a claim check, or raise the worker's "
+        "HEIMDALL_MAX_BODY_BYTES"
+    )
+    if media_type(message.content_type) == JSON_CONTENT_TYPE:
+        limit, cure = min(limit, MAX_JSON_BODY_BYTES), SIGMF_INSTEAD_OF_JSON
+    detail = f"the body has {len(message.body)} bytes; the limit is {limit}: {cure}"
+    return TooLarge(detail, [ProblemError(detail=detail, pointer="body", expected=limit)])
+
+
+def _context_only(raw: dict[str, Any]) -> JobHeaders:
+    """Return default headers with the job's context, if that is valid. Its publisher needs it to place the error."""
+    try:
+        return _validated({CONTEXT_HEADER: _plain(CONTEXT_HEADER, raw.get(CONTEXT_HEADER))})
+    except MalformedEnvelope:
+        return _DEFAULTS
 
 
 def _job_id(message: Message) -> str | None:

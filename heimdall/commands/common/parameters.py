@@ -59,6 +59,10 @@ Confidence = Annotated[
     list[float] | None, broker("--confidence LEVEL", "Confidence level of an ellipse, such as 0.95; repeatable.")
 ]
 Session = Annotated[str | None, broker("--session ID", "A label that groups the fixes of one transmitter.")]
+JobContext = Annotated[
+    str | None,
+    broker("--context JSON", "Your own fields, as a JSON object of at most 1 KiB. Each result returns them."),
+]
 Truth = Annotated[
     str | None,
     broker(

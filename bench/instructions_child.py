@@ -41,6 +41,7 @@ from worker.rollout.plan import Rollout, VersionRecord
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.connection import StoreConnection
 from worker.store.outcomes import OutcomeStore
+from worker.store.recent import RecentIndex
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
@@ -103,10 +104,11 @@ class Session(AmqpSession):
 
 
 class EmptyStore(RedisClient):
-    """An empty Redis with the interface that `OutcomeStore` needs."""
+    """An empty Redis with the interface that `OutcomeStore` and `RecentIndex` need."""
 
     def __init__(self) -> None:
         self.commands = self
+        self.up = True
         self._is_sharded = False
 
     async def call_with_retry(self, call: Callable[[], Awaitable[Any]]) -> Any:
@@ -173,8 +175,8 @@ def _pipeline(models: Models, metrics: Metrics) -> Pipeline:
     async def never(_: ModelVersion, reason: object) -> None:
         sys.exit(f"the model is at fault: {reason}")
 
-    outcomes = OutcomeStore(cast(StoreConnection, EmptyStore()), 3600)
-    settler = Settler(outcomes, metrics, Performance(), AnswerPolicy("bench", events_enabled=True, stale_after_s=10.0))
+    store, policy = cast(StoreConnection, EmptyStore()), AnswerPolicy("bench", events_enabled=True, stale_after_s=10.0)
+    settler = Settler(OutcomeStore(store, 3600), metrics, Performance(), policy, recent=RecentIndex(store))
     return Pipeline(models, settler, VersionMonitor(never, never, metrics), metrics, ComputeLimits(BATCH))
 
 

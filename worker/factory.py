@@ -39,6 +39,7 @@ from worker.store.cache import OutputCache
 from worker.store.connection import StoreConnection
 from worker.store.evidence import EvidenceStore
 from worker.store.outcomes import OutcomeStore
+from worker.store.recent import RecentIndex
 from worker.store.shares import Shares
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
@@ -150,7 +151,8 @@ def build_settler(
     policy = AnswerPolicy(
         settings.instance, settings.events_enabled, settings.stale_after_s, settings.max_outcome_bytes
     )
-    return Settler(OutcomeStore(store, settings.result_ttl_s), metrics, performance, policy, shares)
+    outcomes = OutcomeStore(store, settings.result_ttl_s)
+    return Settler(outcomes, metrics, performance, policy, shares, recent=RecentIndex(store))
 
 
 def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> Intake:

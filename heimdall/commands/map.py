@@ -1,5 +1,6 @@
 """`heimdall map`: show live results on a map in the browser."""
 
+import logging
 import re
 from importlib.util import find_spec
 from typing import Annotated, Final
@@ -16,13 +17,24 @@ from heimdall.commands.common.parameters import URL_HELP, option
 from heimdall.errors import CaptureError
 from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState, MapLimits
+from heimdall.outcomes import Outcomes
 from heimdall.support.access import given_token, new_token
+
+logger = logging.getLogger(__name__)
 
 _EXTRA: Final = ".[map]"
 _DEFAULT_PORT: Final = 8080
 _LIMITS: Final = MapLimits()
 
 Url = Annotated[str, option("--amqp-url --url --amqp URL", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
+Redis = Annotated[
+    str | None,
+    option(
+        "--redis-url --redis URL",
+        "URL of the workers' Redis. With it, the map starts with the latest stored results.",
+        envvar="HEIMDALL_REDIS_URL",
+    ),
+]
 Host = Annotated[str, option("--host HOST", "Address to listen on.")]
 Port = Annotated[int, option("--port PORT", "Port to listen on; 0 = any free port.", min=0, max=65535)]
 Keep = Annotated[int, option("--keep N", "Number of fixes to keep per session.", min=1, max=2000)]
@@ -54,6 +66,7 @@ app = command_app()
 def map_command(  # noqa: PLR0913 - a command's options
     *,
     url: Url = p.DEFAULT_URL,
+    redis: Redis = None,
     host: Host = "127.0.0.1",
     port: Port = _DEFAULT_PORT,
     keep: Keep = _LIMITS.fixes_per_session,
@@ -75,7 +88,7 @@ def map_command(  # noqa: PLR0913 - a command's options
         from heimdall.map.page import Tiles  # noqa: PLC0415 - needs the extra
         from heimdall.map.server import Listen, serve  # noqa: PLC0415
 
-        feeds = Feeds(url, LiveState(MapLimits(fixes_per_session=keep, forget_s=forget)))
+        feeds = Feeds(url, LiveState(MapLimits(fixes_per_session=keep, forget_s=forget)), outcomes=_outcomes(redis))
 
         def ready(page: str) -> None:
             typer.echo(f"map: {page}")
@@ -83,6 +96,15 @@ def map_command(  # noqa: PLR0913 - a command's options
 
         run_server(serve(feeds, Listen(host, port, names, token), Tiles(tiles, attribution), ready))
     raise typer.Exit(ExitCode.DONE)
+
+
+def _outcomes(url: str | None) -> Outcomes | None:
+    """Return the store of earlier results. The map also works without it, so an unusable one is only reported."""
+    try:
+        return Outcomes(url) if url else None
+    except CaptureError as error:
+        logger.warning("earlier results are not shown: %s", error)
+        return None
 
 
 def _host(name: str) -> str:

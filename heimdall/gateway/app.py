@@ -14,6 +14,7 @@ from starlette.middleware.cors import CORSMiddleware
 from starlette.types import ASGIApp
 
 from heimdall.gateway import openapi
+from heimdall.gateway.listing import ListQuery
 from heimdall.gateway.metrics import CONTENT_TYPE, CountResponses
 from heimdall.gateway.problems import GatewayProblem, add_handlers
 from heimdall.gateway.service import Gateway
@@ -167,6 +168,16 @@ def _add_jobs(app: FastAPI, gateway: Gateway) -> None:
 
 def _add_outcomes(app: FastAPI, gateway: Gateway) -> None:
     read = _router_for(gateway, Role.READ)
+
+    @read.get(
+        "/api/v1/results",
+        response_class=Response,
+        responses=openapi.list_answers(_EITHER, 400, 401, 403, 429, 503),
+        openapi_extra=openapi.SECURED,
+    )
+    async def results(request: Request, query: Annotated[ListQuery, Query()]) -> Response:
+        """List the latest results that the caller may see, newest first."""
+        return await gateway.results(request.state.caller, query)
 
     @read.get(
         "/api/v1/results/{job_id}",

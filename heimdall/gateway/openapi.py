@@ -8,6 +8,7 @@ from fastapi.openapi.utils import get_openapi
 from pydantic import BaseModel
 from pydantic.json_schema import models_json_schema
 
+from heimdall.gateway.listing import GEOJSON_CONTENT_TYPE
 from heimdall.gateway.problems import TABLE
 from heimdall.gateway.query import JobQuery
 from heimdall.gateway.workers import ReloadOrder
@@ -137,6 +138,19 @@ def outcome_answers(schema: dict[str, Any], *statuses: int) -> dict[int | str, A
     """Describe the responses of the endpoint that looks up a finished job. Status 200 carries its result or error."""
     responses = answers(schema, *statuses)
     responses[200]["content"][PROBLEM_CONTENT_TYPE] = {"schema": ref("Problem")}
+    return responses
+
+
+def list_answers(result: dict[str, Any], *statuses: int) -> dict[int | str, Any]:
+    """Describe the responses of the endpoint that lists results, as JSON or as GeoJSON."""
+
+    def page(member: str, item: dict[str, Any]) -> dict[str, Any]:
+        more = {"type": ["string", "null"], "description": "The `cursor` of the next page; null on the last."}
+        properties = {member: {"type": "array", "items": item}, "next": more}
+        return {"type": "object", "required": list(properties), "properties": properties}
+
+    responses = answers(page("results", result), *statuses)
+    responses[200]["content"][GEOJSON_CONTENT_TYPE] = {"schema": page("features", {"type": "object"})}
     return responses
 
 

@@ -22,6 +22,7 @@ from heimdall.errors import HeimdallError, LocalizationTimeout
 from heimdall.gateway.backlog import Asker, Backlog
 from heimdall.gateway.bodies import Bodies
 from heimdall.gateway.events import EventHub
+from heimdall.gateway.listing import ListQuery
 from heimdall.gateway.metrics import GatewayMetrics
 from heimdall.gateway.options import GatewayOptions
 from heimdall.gateway.problems import GatewayProblem, of_client, outcome_response
@@ -37,6 +38,8 @@ from heimdall.wire.validation import explain
 
 Value = TypeVar("Value")
 _CONNECT_S: Final = FirstConnection(3.0)
+_LISTINGS_AT_ONCE: Final = 8
+"""Each listing holds some megabytes while it is read. More at once would only compete for the one event loop."""
 _EXPIRE_ADVICE: Final = (
     "If the workers are overloaded and a late answer is of no use to you, add ?expire=true to your requests: workers "
     "then give up late jobs, and answer others in time"
@@ -64,6 +67,7 @@ class Gateway:
         self._outcomes = Outcomes(options.redis_url)
         self.pages = WorkerPages(options.worker_url, self._outcomes, options.routing_key)
         self._in_flight: Counter[str] = Counter()
+        self._listings = asyncio.Semaphore(_LISTINGS_AT_ONCE)
         self.metrics.held.set_function(lambda: self._bodies.held)
         self.metrics.streams.set_function(lambda: self.hub.listening)
         self.metrics.in_flight.set_function(self._in_flight.total)
@@ -142,6 +146,19 @@ class Gateway:
             )
         failed = document.get("code") is not None  # The lookup itself succeeded: status 200.
         return Response(body, media_type=PROBLEM_CONTENT_TYPE if failed else JSON_CONTENT_TYPE)
+
+    async def results(self, caller: Caller, query: ListQuery) -> Response:
+        """Return a page of the recent results that the caller may see.
+
+        Raises:
+            GatewayProblem: the query is not valid, or Redis does not give the list.
+        """
+        try:
+            with self._admitted(caller):
+                async with self._listings:
+                    return query.response(await self._outcomes.page(query.selection(caller), query.limit))
+        except HeimdallError as error:
+            raise of_client(error) from None
 
     async def events(self, caller: Caller, session: str | None, last: str | None) -> AsyncIterator[bytes]:
         """Subscribe the caller to events immediately, and return an iterator over the event frames.

@@ -116,13 +116,28 @@ def _rings(latitude_deg: float, longitude_deg: float, ellipses: Sequence[ErrorEl
     return [Ring(latitude_deg, longitude_deg, a, b, azimuth, decimals, every) for a, b, azimuth, _ in ellipses]
 
 
+def point_feature(identity: FixIdentity, point: tuple[float, float]) -> dict[str, Any]:
+    """Build only the last feature of a fix's FeatureCollection: its position, given as (longitude, latitude)."""
+    return _point(*_described(identity), point)
+
+
+def _described(identity: FixIdentity) -> tuple[str, dict[str, Any]]:
+    """Return the beginning of the ids of a fix's features, and the properties that they share."""
+    job_id, sample, session_id, capture_time, version = identity
+    about = {"job_id": job_id, "session_id": session_id, "capture_time": capture_time, "model_version": version}
+    return f"{job_id}/{sample}", about
+
+
+def _point(name: str, about: Mapping[str, Any], point: tuple[float, float]) -> dict[str, Any]:
+    geometry, properties = {"type": "Point", "coordinates": point}, {"kind": "fix", **about, **_FIX_STYLE}
+    return {"type": "Feature", "id": f"{name}/fix", "geometry": geometry, "properties": properties}
+
+
 def _collection(
     identity: FixIdentity, point: tuple[float, float], ellipses: Sequence[ErrorEllipse], shapes: Iterator[Outline]
 ) -> dict[str, Any]:
     """Build the FeatureCollection of one fix, consuming one outline from `shapes` per ellipse."""
-    job_id, sample, session_id, capture_time, version = identity
-    name = f"{job_id}/{sample}"
-    about = {"job_id": job_id, "session_id": session_id, "capture_time": capture_time, "model_version": version}
+    name, about = _described(identity)
     features: list[dict[str, Any]] = []
     boxes = []
     for major_m, minor_m, azimuth_deg, confidence in ellipses:
@@ -132,8 +147,7 @@ def _collection(
         label = f"{name}/ellipse-{_percent(confidence)}"
         features.append({"type": "Feature", "id": label, "bbox": box, "geometry": geometry, "properties": properties})
         boxes.append(box)
-    geometry, properties = {"type": "Point", "coordinates": point}, {"kind": "fix", **about, **_FIX_STYLE}
-    features.append({"type": "Feature", "id": f"{name}/fix", "geometry": geometry, "properties": properties})
+    features.append(_point(name, about, point))
     return {"type": "FeatureCollection", "bbox": enclosing_box(boxes, point[0]), "features": features}
 
 

@@ -15,8 +15,10 @@ from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.connect import as_it_is, connect, was_cancelled, why_lost
 from heimdall.amqp.subscriber import listen
 from heimdall.errors import BrokerUnreachable, reason_of
+from heimdall.map.history import restore
 from heimdall.map.state import LiveState
 from heimdall.map.workers import Workers, ask_workers
+from heimdall.outcomes import Outcomes
 from heimdall.support.tasks import cancel_all
 
 logger = logging.getLogger(__name__)
@@ -41,7 +43,9 @@ class Feeds:
         ready_s: the time at which the current subscription to events began.
         gap: the reason for the last interruption of events, or None if there has been none.
         gaps: the number of interruptions so far.
-        started_s: the Unix time at which the map started. It knows no earlier result.
+        started_s: the Unix time at which the map started.
+        outcomes: the workers' Redis, from which the map starts, or None.
+        has_history: whether the results from before the start were read from there.
     """
 
     url: str
@@ -53,6 +57,8 @@ class Feeds:
     gap: str | None = None
     gaps: int = 0
     started_s: float = field(default_factory=time.time)
+    outcomes: Outcomes | None = None
+    has_history: bool = False
 
     @property
     def trouble(self) -> str | None:
@@ -72,18 +78,32 @@ class Feeds:
 @asynccontextmanager
 async def receiving(feeds: Feeds) -> AsyncIterator[None]:
     """Run the live map's background tasks for the duration of an `async with` block."""
-    tasks = [
-        asyncio.create_task(task)
-        for task in (_receive_events(feeds), _probe(feeds), ask_workers(feeds.url, feeds.workers), _forget(feeds))
-    ]
+    subscribed = asyncio.Event()
+    restoring = asyncio.create_task(_restore(feeds, subscribed))
+    others = (
+        _receive_events(feeds, subscribed, restoring),
+        _probe(feeds),
+        ask_workers(feeds.url, feeds.workers),
+        _forget(feeds),
+    )
+    tasks = {restoring, *map(asyncio.create_task, others)}
     try:
         yield
     finally:
-        await cancel_all(set(tasks))
+        await cancel_all(tasks)
 
 
-async def _receive_events(feeds: Feeds) -> None:
+async def _restore(feeds: Feeds, subscribed: asyncio.Event) -> None:
+    """Read the stored results once events are being collected, so that no result falls between the two."""
+    if feeds.outcomes is not None:
+        await subscribed.wait()
+        async with feeds.outcomes:
+            feeds.has_history = await restore(feeds.state, feeds.outcomes, feeds.now_s())
+
+
+async def _receive_events(feeds: Feeds, subscribed: asyncio.Event, restoring: asyncio.Task[None]) -> None:
     def ready() -> None:
+        subscribed.set()
         feeds.lost, feeds.ready_s = None, feeds.now_s()
 
     def lost(reason: str) -> None:
@@ -94,6 +114,8 @@ async def _receive_events(feeds: Feeds) -> None:
         try:
             async with aclosing(listen(feeds.url, patience_s=_RETRY_TIMEOUT_S, on_ready=ready, on_lost=lost)) as events:
                 async for event in events:
+                    if not restoring.done():  # Tracks need the earlier fixes first.
+                        await asyncio.wait({restoring})
                     feeds.state.add(event, feeds.now_s())
         except BrokerUnreachable as error:
             feeds.lost = str(error)

@@ -194,7 +194,8 @@ export default {
     since() {
       if (!this.panel.started_s) return "";
       const started = lib.instant(Math.floor(this.panel.started_s));
-      return `The map ${this.restarted ? "was restarted" : "started"} at ${started}. Earlier results are not shown`;
+      const earlier = this.panel.has_history ? "Of earlier results, the latest are shown" : "Earlier results are not shown";
+      return `The map ${this.restarted ? "was restarted" : "started"} at ${started}. ${earlier}`;
     },
     missed() {
       return this.panel.gap || (this.restarted ? this.since : "");

@@ -24,7 +24,7 @@ def panel(feeds: Feeds, now_s: float) -> dict[str, Any]:
 
     Returns:
         `status`, `well`, `trouble`, `quiet_s` (seconds since the last news from the workers; None while disconnected),
-        `gap`, `gaps`, `started_s`, `note`, and the rows `workers`, `models` and `errors`.
+        `gap`, `gaps`, `started_s`, `has_history`, `note`, and the rows `workers`, `models` and `errors`.
     """
     text, well = status(feeds, now_s)
     content: dict[str, Any] = _escaped(
@@ -36,6 +36,7 @@ def panel(feeds: Feeds, now_s: float) -> dict[str, Any]:
             "gap": gap_note(feeds, now_s),
             "gaps": feeds.gaps,
             "started_s": feeds.started_s,
+            "has_history": feeds.has_history,
             "note": worker_note(feeds.workers),
             "workers": worker_rows(feeds.workers, now_s),
             "models": model_rows(feeds.state, now_s),

@@ -91,6 +91,9 @@ class LiveState:
         """Take in a worker's result or error event. Invalid events and duplicate fixes are ignored."""
         heading = _heading_of(raw)
         if heading is not None:
+            self.heard_s = now_s
+            self.results += 1
+            self._count(now_s)
             self._set_aside(raw, *heading, now_s)
         elif isinstance(event := read_event(raw), FailedEvent):
             self.heard_s = now_s
@@ -98,6 +101,11 @@ class LiveState:
             number = self._changed()
             self.failures[number] = Failure(number, now_s, event.data.publisher, event.data)
             refresh(self.failures, number, self.limits.failures)
+
+    def restore(self, raw: RawEvent, arrived_s: float) -> None:
+        """Take in a fix from before the map's start. It is drawn like any other, but does not count as news."""
+        if (heading := _heading_of(raw)) is not None:
+            self._set_aside(raw, *heading, arrived_s)
 
     def draw(self) -> None:
         """Draw the results that were set aside, oldest first, up to the limit of one update."""
@@ -179,9 +187,6 @@ class LiveState:
         return self._changes
 
     def _set_aside(self, raw: RawEvent, key: Named, model: ModelReference, now_s: float) -> None:
-        self.heard_s = now_s
-        self.results += 1
-        self._count(now_s)
         self._see_model(model, now_s)
         undrawn = self._undrawn.setdefault(key, Undrawn(key[0], deque(maxlen=self.limits.fixes_per_session)))
         undrawn.events.append((now_s, raw))

@@ -1,1 +1,1 @@
-"""Access to Redis for workers and clients: one server, Sentinel or Cluster. It needs the extra `redis`."""
+"""Access to Redis for workers and clients: one server, Sentinel or Cluster. The client needs the extra `redis`."""

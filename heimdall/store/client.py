@@ -147,7 +147,7 @@ class RedisClient:
         return list(await self._call(_replies(pipeline)))
 
     async def run_script(self, script: str, keys: Sequence[str], arguments: Sequence[Word]) -> Any:
-        """Run a Lua script, and load it first if Redis does not have it. On a cluster, it may have only one key."""
+        """Run a Lua script, and load it first if Redis does not have it. On a cluster, its keys must share a slot."""
         words = ("EVALSHA", _digest(script), len(keys), *keys, *arguments)
         try:
             return await self.execute(*words)

@@ -284,3 +284,15 @@ async def test_follow_command_resumes_after_its_process_was_suspended(amqp_url: 
         await hear("last")
         process.terminate()
         await process.communicate()
+
+
+async def test_result_command_lists_recent_results(heimdall: Run, redis_url: str) -> None:
+    """The newest come first. Options that would have no effect are refused."""
+    with redis_client.Redis.from_url(redis_url) as store:
+        for score, job_id in enumerate("abc"):
+            store.set(f"heimdall:result:{job_id}", result(job_id).model_dump_json())
+            store.zadd("heimdall:recent:{1}:all", {job_id: score})
+    ran = await heimdall("result", "--recent", "--limit", "2", "--json")
+    assert (ran.exit_code, [orjson.loads(line)["job_id"] for line in ran.stdout.splitlines()]) == (0, ["c", "b"])
+    for words, code in (("--recent --since 1h", 3), ("--recent --session x", 3), ("a --recent", 2), ("a --limit 1", 2)):
+        assert (await heimdall("result", *words.split())).exit_code == code, words

@@ -254,6 +254,8 @@ REDIS_ACTIONS: dict[str, Callable[[redis_client.Redis], object]] = {
     "probe with a write": lambda client: client.set("heimdall:probe:a", b"1", ex=10),
     "read the model pages": lambda client: client.get("heimdall:model:pages"),
     "write the model pages": lambda client: client.set("heimdall:model:pages", b"{}", ex=10),
+    "read the list of recent results": lambda client: client.zrange("heimdall:recent:{1}:all", 0, -1),
+    "write the list of recent results": lambda client: client.zadd("heimdall:recent:{1}:all", {"a": 1}),
     "read the memory usage": lambda client: client.info("memory"),
     "read any other key": lambda client: client.get("session:somebody"),
     "write any other key": lambda client: client.set("session:somebody", b"x"),

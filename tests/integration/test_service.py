@@ -102,14 +102,14 @@ async def test_worker_serves_before_mlflow_has_sent_the_training_metrics(own_sta
 
 
 async def test_worker_serves_jobs_with_a_restricted_redis(own_station, start_redis):
-    """Jobs are answered even if INFO is renamed and the ACL denies the model information key."""
+    """Jobs are answered even if INFO is renamed and the ACL denies the model information and the index."""
     url = start_redis(**{"rename-command INFO": "hidden"}).url
     with Redis.from_url(url) as admin:
         admin.execute_command("ACL", "SETUSER", "w", "on", ">pw", "+@all", "~heimdall:result:*", "~heimdall:suspect:*")
     settings = {"redis_url": url.replace("//", "//w:pw@"), "cache_enabled": False}
     async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:
         assert (await jobs.locate(tone(1))).code is None
-        await until(lambda: worker.logged("store.pages_unshared"))
+        await until(lambda: worker.logged("store.pages_unshared") and worker.logged("store.unlisted"))
         assert await worker.metric("heimdall_store_failures_total") == 0
 
 

@@ -64,7 +64,7 @@ def is_dead(answer: Answer) -> bool:
     """Return whether the job must be sent to the dead-letter queue."""
     code = answer.outcome.error
     row = None if code is None else error_row(code, answer.outcome.reason)  # A stored code may be another release's.
-    return row is not None and row.disposition is Disposition.DEAD and _should_publish(answer)
+    return row is not None and row.disposition is Disposition.DEAD and is_news(answer)
 
 
 def reply(answer: Answer) -> Publication | None:
@@ -89,7 +89,7 @@ def event_publications(answer: Answer) -> list[Publication]:
     """Build the event messages that announce a job's outcome."""
     # A message without an id is not a job. If a binding routed events to the job queue, they would cause further
     # events.
-    if answer.delivery.job_id is None or not _should_publish(answer):
+    if answer.delivery.job_id is None or not is_news(answer):
         return []
     return [
         Publication(events.EXCHANGE, key, body, "application/json", persistent=True)
@@ -173,11 +173,11 @@ def _version(name: str) -> str:
         return "unknown"
 
 
-def _should_publish(answer: Answer) -> bool:
-    """Return whether to publish a finished job's events and, if it needs one, its dead letter.
+def is_news(answer: Answer) -> bool:
+    """Return whether to announce a finished job: by its events, in the index, and by a dead letter if it needs one.
 
-    They are always published for a newly computed job. If the job's result or error was already in Redis, they are
-    published only for a redelivered message, because the first attempt may have been interrupted.
+    A newly computed job is always announced. If the job's result or error was already in Redis, it is announced only
+    for a redelivered message, because the first attempt may have been interrupted.
     """
     return answer.outcome.fresh or answer.delivery.message.redelivered
 

@@ -24,9 +24,10 @@ from worker.amqp.outbox import Outbox
 from worker.amqp.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession
 from worker.batch.answers import Answer, ComputedJob, error_answer, stored_answer
-from worker.batch.messages import dead_letter, event_publications, is_dead, reply, too_large_reply
+from worker.batch.messages import dead_letter, event_publications, is_dead, is_news, reply, too_large_reply
 from worker.jobs.delivery import Delivery
 from worker.store.outcomes import OutcomeStore
+from worker.store.recent import Listed, RecentIndex
 from worker.store.shares import Shares, Stored
 from worker.telemetry import tracing
 from worker.telemetry.metrics import Metrics
@@ -60,18 +61,22 @@ class Settler:
     Args:
         performance: records latencies by model version.
         shares: per-publisher quotas on stored results, or None for no quotas.
+        recent: the index of recent results, or None for none.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         outcomes: OutcomeStore,
         metrics: Metrics,
         performance: Performance,
         policy: AnswerPolicy,
         shares: Shares | None = None,
+        *,
+        recent: RecentIndex | None = None,
     ) -> None:
         self._outcomes = outcomes
         self._shares = shares
+        self._recent = recent
         self._metrics = metrics
         self._performance = performance
         self.policy = policy
@@ -114,6 +119,7 @@ class Settler:
         started = time.perf_counter()
         with tracing.stage("store"):
             final, stored = await self._store([self._enforce_size_limits(answer) for answer in answers])
+            await self._list(final, stored)
         sessions: dict[AmqpSession, list[Answer]] = {}
         for answer in final:
             sessions.setdefault(answer.delivery.session, []).append(answer)
@@ -176,6 +182,20 @@ class Settler:
             for (index, answer), (job_id, body), ttl_s in zip(fresh.items(), entries, ttls_s, strict=False)
             if answers[index] is answer
         ]
+
+    async def _list(self, answers: Sequence[Answer], stored: Sequence[Stored]) -> None:
+        """Add results to the index before they are sent, so that whoever has one also finds it listed."""
+        if self._recent is None:
+            return
+        lives_s, full_s = {outcome.job_id: outcome.life_s for outcome in stored}, self._outcomes.ttl_s
+        identities = [answer.identity for answer in answers if not answer.outcome.error and is_news(answer)]
+        results = [
+            Listed(job.job_id, job.publisher, job.session_id, lives_s.get(job.job_id, full_s))
+            for job in identities
+            if job.job_id
+        ]
+        if results:
+            await self._recent.add(results)
 
     async def _publish(
         self, session: AmqpSession, answers: Sequence[Answer], batch: Sequence[Delivery]

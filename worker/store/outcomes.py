@@ -31,7 +31,7 @@ class OutcomeStore:
 
     def __init__(self, connection: StoreConnection, ttl_s: int) -> None:
         self._connection = connection
-        self._ttl_s = ttl_s
+        self.ttl_s = ttl_s
         self._proof = f":{uuid4().hex}"  # Job ids contain no colon.
         connection.prove = self._prove
 
@@ -56,7 +56,7 @@ class OutcomeStore:
         if not outcomes:
             return []
 
-        lives = lives_s or [self._ttl_s] * len(outcomes)
+        lives = lives_s or [self.ttl_s] * len(outcomes)
         entries = [(RESULT_KEY_PREFIX + job, new, life_s) for (job, new), life_s in zip(outcomes, lives, strict=True)]
         before = await self._connection.call_with_retry(partial(self._set_new, entries))
         return [new if stored is None else stored for (_, new), stored in zip(outcomes, before, strict=True)]
@@ -75,7 +75,7 @@ class OutcomeStore:
 
     async def _count(self, key: str, starts: int) -> int:
         """Increase a job's attempt counter by `starts`, renew the counter's TTL, and return the new count."""
-        commands = [("INCRBY", key, starts), ("EXPIRE", key, self._ttl_s)]
+        commands = [("INCRBY", key, starts), ("EXPIRE", key, self.ttl_s)]
         count, _ = await self._connection.commands.pipeline(commands, atomic=True)
         return int(count)
 

@@ -11,6 +11,7 @@ import pytest
 from heimdall.doctor.finding import State
 from heimdall.outcomes import Outcomes, StoreUnreachable
 from heimdall.store.client import FAILURES, connect
+from heimdall.store.listing import Selection
 from tests.support.own_servers import needs_own_servers
 from tests.support.redis_groups import SERVICE, Group, redis_cluster, redis_sentinel
 from tests.support.services import NOBODY
@@ -23,6 +24,7 @@ from worker.store.cache import FrontEntry, OutputCache, row_key
 from worker.store.evidence import EvidenceStore
 from worker.store.fleet import FleetBoard
 from worker.store.outcomes import OutcomeStore
+from worker.store.recent import Listed, RecentIndex
 from worker.store.shares import Shares, Stored
 from worker.telemetry.metrics import Metrics
 
@@ -108,6 +110,16 @@ async def test_all_worker_operations_work_across_hash_slots(group):
         assert sorted(await own.exchange_reports(b"own")) == [b"other", b"own"]
         await other.post_notice("2", b"rolled back")
         assert await own.notices(["1", "2", "3"]) == [b"rolled back"]
+
+
+async def test_results_are_listed_across_hash_slots(group):
+    """The worker and the client each use their own restricted Redis user."""
+    async with worker_store(group) as (connection, outcomes), Outcomes(group.url("client")) as reader:
+        names = [f"listed-{name}" for name in NAMES]
+        await outcomes.save([(name, b'{"publisher": "a", "session_id": "s"}') for name in names])
+        await RecentIndex(connection).write([Listed(name, "a", "s", 60) for name in names])
+        page = await reader.page(Selection("a", "s"), 100)
+    assert [job_id for job_id, _ in page.results] == names[::-1]
 
 
 async def test_replay_can_delete_and_restore_a_stored_error(group):

@@ -5,7 +5,8 @@ import logging
 import math
 import random
 import time
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from heimdall.amqp.channel import JobChannel, LinkLost
@@ -50,10 +51,27 @@ class _NoReplyYet(Exception):
 
 
 @dataclass(slots=True)
+class HeldJob:
+    """A job whose owner may free its body while it waits for the reply. It is then not published again.
+
+    Attributes:
+        on_confirm: called when the broker has confirmed the job for the first time.
+    """
+
+    message: JobMessage
+    on_confirm: Callable[["HeldJob"], None] = lambda _: None
+    has_body: bool = True
+
+    def drop_body(self) -> None:
+        """Free the body of a job that has been confirmed."""
+        self.message, self.has_body = replace(self.message, body=b""), False
+
+
+@dataclass(slots=True)
 class _Call:
     """A job that waits for its reply."""
 
-    job: JobMessage
+    job: HeldJob
     attempt_timeout: float
     backoff: float = 1.0
     """Factor by which `attempt_timeout` grows after each attempt without a reply."""
@@ -65,12 +83,18 @@ class _Call:
     began_at: float = field(default_factory=time.monotonic)
     publishes: int = 0
     refusals: list[PublishRefused] = field(default_factory=list)
-    confirmed: bool = False
+    confirmed_on: JobChannel | None = None
+    """The link on which the job was last confirmed, and on which its reply will come."""
     trouble: str = "there is no connection to the broker"
     unconfirmed_on: JobChannel | None = None
     """The link on which the job waits for its confirm."""
     unreachable: str | None = None
     """Why reconnecting has failed, unless it has succeeded since."""
+
+    @property
+    def confirmed(self) -> bool:
+        """Whether the broker has confirmed the job."""
+        return self.confirmed_on is not None
 
     @property
     def always_refused(self) -> bool:
@@ -95,7 +119,7 @@ class RpcClient:
             call.reply.set_result(reply)
 
     async def ask(
-        self, connection: Connection, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None
+        self, connection: Connection, job: JobMessage | HeldJob, *, timeout: float, attempt_timeout: float | None = None
     ) -> RawReply:
         """Publish a job and return its reply, republishing the job if the reply does not come.
 
@@ -108,14 +132,15 @@ class RpcClient:
         Raises:
             LocalizationTimeout: no answer in time.
             PublishRefused: the broker refused the job.
-            BrokerUnreachable: the connection was lost and not restored.
+            BrokerUnreachable: the connection was lost and not restored, or the job has no body to publish again.
         """
+        job = job if isinstance(job, HeldJob) else HeldJob(job)
         if attempt_timeout or math.isfinite(timeout):
             call = _Call(job, attempt_timeout or _FIRST_ATTEMPT * timeout, is_budgeted=not attempt_timeout)
         else:
             call = _Call(job, _UNLIMITED_ATTEMPT_S, backoff=2)
         call.limit_s = attempt_timeout or timeout
-        self._waiting[job.correlation_id] = call
+        self._waiting[job.message.correlation_id] = call
         try:
             async with asyncio.timeout(timeout):
                 return await self._until_answered(connection, call)
@@ -129,10 +154,10 @@ class RpcClient:
             how_often = "once" if call.publishes == 1 else f"{call.publishes} times"
             story = _story(f"waited {timeout:.3g} s, published {how_often}", call, connection)
             raise LocalizationTimeout(
-                job.job_id, story, published=call.publishes > 0, confirmed=call.confirmed
+                job.message.job_id, story, published=call.publishes > 0, confirmed=call.confirmed
             ) from None
         finally:
-            del self._waiting[job.correlation_id]
+            del self._waiting[job.message.correlation_id]
             if call.unconfirmed_on is not None and not self._waiting:
                 call.unconfirmed_on.abandon_upload()
 
@@ -159,6 +184,8 @@ class RpcClient:
         is_unanswered = call.confirmed  # Only then is the routing worth the round trips of a check.
         if is_unanswered:
             await connection.routing_check.before_publishing(link)
+        if not call.job.has_body:
+            return await _first_reply(call)
         await _publish(link, call, is_failing_over=connection.is_failing_over)
         if is_unanswered:
             await connection.routing_check.after_confirm(link)
@@ -177,6 +204,20 @@ class RpcClient:
             if self._budget.is_overloaded(time.monotonic()):
                 call.trouble = _OVERLOADED
             await link.wait_for(call.reply, _ASK_AGAIN * call.attempt_timeout)
+
+
+async def _first_reply(call: _Call) -> RawReply:
+    """Go on waiting for a job that cannot be published again."""
+    link = call.confirmed_on
+    assert link is not None, "only a confirmed job loses its body"
+    while not (call.reply.done() or link.lost.done()):
+        await link.wait_for(call.reply, call.attempt_timeout)
+    if not call.reply.done():
+        raise BrokerUnreachable(
+            f"the broker has the job, but the connection was lost before the reply ({link.lost.result()}): look the "
+            "outcome up, or send the job again under the same id"
+        )
+    return call.reply.result()
 
 
 def _story(waited: str, call: _Call, connection: Connection) -> str:
@@ -199,8 +240,10 @@ async def _publish(link: JobChannel, call: _Call, *, is_failing_over: bool) -> N
     call.publishes += 1
     call.unconfirmed_on = link
     try:
-        await link.publish(call.job, max(call.attempt_timeout, _MIN_CONFIRM_S), limit_s=call.limit_s)
-        call.confirmed, call.unconfirmed_on = True, None
+        await link.publish(call.job.message, max(call.attempt_timeout, _MIN_CONFIRM_S), limit_s=call.limit_s)
+        if not call.confirmed:
+            call.job.on_confirm(call.job)
+        call.confirmed_on, call.unconfirmed_on = link, None
         call.trouble = (
             "the job is waiting in the queue, or no worker is running. Check with `heimdall top`, or allow more time"
         )

@@ -14,8 +14,8 @@ import logging
 import math
 import socket
 import sys
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -29,6 +29,8 @@ from heimdall.wire.job import PROBLEM_CONTENT_TYPE
 
 logger = logging.getLogger(__name__)
 
+HOLD_BACK: Final = "heimdall.hold_back"
+"""Key in a request's ASGI scope. It gives a context manager for a time in which the application reads no body."""
 _SECURE_S: Final = 1.0
 """Seconds for which a connection may be idle before it can be closed to make room for a waiting client.
 
@@ -276,6 +278,7 @@ class _Connection(HttpToolsProtocol):
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
+        self.scope[HOLD_BACK] = self._held_back  # type: ignore[literal-required]
         self._in_head = True
         self._await_request()
 
@@ -338,6 +341,22 @@ class _Connection(HttpToolsProtocol):
         if not self.transport.is_closing():
             self.all.count_cut(why)
             self.transport.abort()
+
+    @contextmanager
+    def _held_back(self) -> Iterator[None]:
+        """Do not count an upload as slow or idle while it is the gateway that makes it wait."""
+        cycle = self.cycle
+        if self.pipeline or self._refused or not cycle.more_body:  # Any running clock is not this upload's.
+            yield
+            return
+        self._stop_clock()
+        self.all.mark_busy(self)
+        try:
+            yield
+        finally:
+            if cycle.more_body and not self.transport.is_closing():
+                self._start_clock()
+                self.all.mark_idle(self, between=False)
 
     def _await_request(self) -> None:
         self._body = 0

@@ -18,6 +18,7 @@ class GatewayLimits:
     Attributes:
         body_bytes: maximum size of a request body.
         held_bytes: maximum total size of the bodies in memory; one token may use half of it.
+        waiting_uploads: uploads that may wait for that memory. Each connection meanwhile buffers up to 320 KiB.
         in_flight: requests of one token that may be pending at a time.
         connections: connections served at a time; the same number may be queued.
         streams: event streams open at a time; one token may use half of them.
@@ -29,6 +30,7 @@ class GatewayLimits:
 
     body_bytes: int = MAX_BODY_BYTES
     held_bytes: int = 256 * _MIB
+    waiting_uploads: int = 2000
     in_flight: int = 2000
     connections: int = 4000
     streams: int = 500

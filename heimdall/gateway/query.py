@@ -18,6 +18,7 @@ from heimdall.wire.time import parse_datetime_ns
 from heimdall.wire.transmitter import Propagation, Transmitter
 from heimdall.wire.validation import explain
 
+MIN_TIMEOUT_S: Final = 1
 MAX_TIMEOUT_S: Final = 60.0
 _UNPACKED_BYTES: Final = 4 * MAX_BODY_BYTES
 """Maximum decompressed size of uploaded arrays. A limit is needed because zeros compress a thousandfold."""
@@ -54,7 +55,7 @@ class JobQuery(BaseModel):
     confidence: Annotated[list[ConfidenceLevel], Field(max_length=MAX_CONFIDENCES)] = Field(
         [], description="Confidence levels of the ellipses; default: 0.68 and 0.95."
     )
-    timeout_s: Annotated[float, Field(ge=1, le=MAX_TIMEOUT_S)] | None = Field(
+    timeout_s: Annotated[float, Field(ge=MIN_TIMEOUT_S, le=MAX_TIMEOUT_S)] | None = Field(
         None, description="Seconds to wait for the reply. Default: the gateway's --timeout."
     )
     expire: bool = Field(

@@ -17,7 +17,7 @@ from starlette.requests import ClientDisconnect
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection, FirstConnection
 from heimdall.amqp.replies import RawReply
-from heimdall.amqp.rpc import RpcClient
+from heimdall.amqp.rpc import HeldJob, RpcClient
 from heimdall.errors import HeimdallError, LocalizationTimeout
 from heimdall.gateway.backlog import Asker, Backlog
 from heimdall.gateway.bodies import Bodies
@@ -110,21 +110,23 @@ class Gateway:
             ClientDisconnect: the client disconnected while waiting.
         """
         caller, query = self.caller(request, Role.SUBMIT), JobQuery.of(request.scope["query_string"])
-        with self._admitted(caller), self._bodies.reading(request, caller.name) as body:
-            timeout_s = query.timeout_s or self.options.timeout_s
+        timeout_s = query.timeout_s or self.options.timeout_s
+        with self._admitted(caller), self._bodies.reading(request, caller.name, timeout_s) as body:
             submission = Submission(request, query, caller, batch, self.pages.sample_rate, timeout_s)
             try:
-                job = await submission.job(body)
+                job = HeldJob(await submission.job(body))  # No other reference may keep the message's body in memory.
             except JobError as error:
                 return outcome_response(orjson.dumps(error.problem(None)), PROBLEM_CONTENT_TYPE, error.code)
             except HeimdallError as error:
                 raise of_client(error) from None
-            is_urgent = job.priority == "urgent"
-            asking = self._ask_unless_overloaded(submission, job) if is_urgent else self._ask(caller, job, timeout_s)
+            if submission.upload is None:  # Uploaded files are needed until the reply, to complete it.
+                job.on_confirm = lambda confirmed: self._bodies.keep_spare(body, confirmed.drop_body)
+            is_urgent = job.message.priority == "urgent"
+            asking = self._ask_unless_overloaded(submission, job) if is_urgent else self._ask(submission, job)
             try:
                 reply = await unless_gone(request, asking)
             except HeimdallError as error:
-                raise _problem_of(error, job) from None
+                raise _problem_of(error, job.message) from None
         return _answer(submission.completed(reply))
 
     async def result(self, caller: Caller, job_id: str) -> Response:
@@ -184,14 +186,14 @@ class Gateway:
             GatewayProblem: the request is not valid, or a worker did not reload.
             ClientDisconnect: the client disconnected.
         """
-        with self._admitted(caller), self._bodies.reading(request, caller.name) as body:
+        with self._admitted(caller), self._bodies.reading(request, caller.name, self.options.timeout_s) as body:
             try:
                 order = ReloadOrder.model_validate_json(await body.read() or b"{}")
             except ValidationError as error:
                 raise GatewayProblem("malformed_request", f"the body: {explain(error)}") from None
             return await unless_gone(request, reload(caller, order, self.options.routing_key))
 
-    async def _ask_unless_overloaded(self, submission: Submission, job: JobMessage) -> RawReply:
+    async def _ask_unless_overloaded(self, submission: Submission, job: HeldJob) -> RawReply:
         """Like `_ask`, but refuse the job if its answer would come too late."""
         backlog, timeout_s = self._backlog, submission.timeout_s
         headers = submission.request.headers
@@ -205,26 +207,28 @@ class Gateway:
             problem.retry_after_s = math.ceil(excess_s)
             raise problem
         if self._refused:  # The workers' metrics are scraped everywhere, and name the queue.
-            job, self._refused = replace(job, headers={**job.headers, REFUSED_HEADER: self._refused}), 0
-        backlog.sent(asker, job.correlation_id, time.monotonic())
+            job.message = replace(job.message, headers={**job.message.headers, REFUSED_HEADER: self._refused})
+            self._refused = 0
+        backlog.sent(asker, job.message.correlation_id, time.monotonic())
         try:
-            return await self._ask(submission.caller, job, timeout_s)
+            return await self._ask(submission, job)
         except asyncio.CancelledError:
-            backlog.abandoned(asker, job.correlation_id, time.monotonic(), has_hung_up=not may_collect)
+            backlog.abandoned(asker, job.message.correlation_id, time.monotonic(), has_hung_up=not may_collect)
             raise
         except HeimdallError as error:
             if isinstance(error, LocalizationTimeout) and error.confirmed:
-                backlog.abandoned(asker, job.correlation_id, time.monotonic(), has_hung_up=False)
+                backlog.abandoned(asker, job.message.correlation_id, time.monotonic(), has_hung_up=False)
             else:
-                backlog.unsent(asker, job.correlation_id)
+                backlog.unsent(asker, job.message.correlation_id)
             raise
 
-    async def _ask(self, caller: Caller, job: JobMessage, timeout: float) -> RawReply:
+    async def _ask(self, submission: Submission, job: HeldJob) -> RawReply:
         """Publish a job with the caller's broker credentials, and return the worker's reply."""
+        caller = submission.caller
         if caller.url not in self._connections:
             self._connections[caller.url] = Connection(caller.url, _CONNECT_S, self._on_reply, self.options.routing_key)
             self._connections[caller.url].open_lazily()
-        return await self._rpc.ask(self._connections[caller.url], job, timeout=timeout)
+        return await self._rpc.ask(self._connections[caller.url], job, timeout=submission.left_s)
 
     def _on_reply(self, correlation_id: str, reply: RawReply) -> None:
         self._backlog.answered(correlation_id, time.monotonic())

@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 from heimdall.gateway.app import make_app
-from heimdall.gateway.options import GatewayOptions
+from heimdall.gateway.options import GatewayLimits, GatewayOptions
 from heimdall.gateway.service import Gateway
 from heimdall.gateway.tokens import everybody
 from heimdall.solver import BUILTIN
@@ -24,7 +24,7 @@ from tests.support.clean_logs import watching_this_process
 from tests.support.gateways import ALICE, BOB, OPERATOR, READER, STRANGER, RunningGateway, running_gateway, write_tokens
 from tests.support.models import SAMPLE_RATE, metadata, tone
 from tests.support.stack import management
-from tests.support.station import Station
+from tests.support.station import Station, command, publisher
 from tests.support.teller import Teller
 from tests.support.waiting import until
 from worker.stack import BrokerServer
@@ -522,3 +522,21 @@ async def test_arrival_times_are_located_at_the_requested_height(own_station: St
     assert fix.json()["path"]["height_m"] == pytest.approx(1e4, abs=200)
     assert lone.status_code == 422
     assert all(f'"{field}"' in lone.json()["detail"] for field in ("iq_data", "receivers"))
+
+
+async def test_burst_beyond_the_memory_for_bodies_is_queued_and_answered(own_station: Station) -> None:
+    """All jobs reach the queue while no worker replies, although the memory holds only six of their bodies."""
+    own_station.worker()
+    limits = GatewayLimits(body_bytes=10_000, held_bytes=60_000)
+    gateway = Gateway(GatewayOptions(own_station.amqp_url, own_station.redis_url, timeout_s=60, limits=limits))
+    http = httpx.AsyncClient(transport=httpx.ASGITransport(make_app(gateway)), base_url="http://localhost")
+    async with gateway.running(), http, publisher(own_station.amqp_url) as jobs:
+
+        async def are_all_queued() -> bool:
+            return await jobs.queue_counts() == 40
+
+        await command(jobs, command="drain")
+        calls = asyncio.gather(*(http.post(PREDICT, files=parts(seed)) for seed in range(40)))
+        await until(are_all_queued)
+        await command(jobs, command="resume")
+        assert {answer.status_code for answer in await calls} == {200}

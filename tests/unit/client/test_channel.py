@@ -32,8 +32,10 @@ from heimdall.amqp.channel import REFUSES_ALL, JobChannel, LinkLost
 from heimdall.amqp.connect import Nodes, connect
 from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.reconnecting import Connection
-from heimdall.amqp.rpc import RpcClient
+from heimdall.amqp.replies import RawReply
+from heimdall.amqp.rpc import HeldJob, RpcClient
 from heimdall.steps.queue import QueueTransport
+from tests.support.waiting import until
 
 
 def job() -> JobMessage:
@@ -390,3 +392,23 @@ async def test_hidden_upload_is_allowed_for_only_within_the_callers_limit(limit_
     with patch.object(channel._confirms, "awaited", wraps=channel._confirms.awaited) as awaited:
         await channel.publish(replace(job(), body=bytes(1_000_000)), 6, limit_s=limit_s)
     awaited.assert_called_once_with(1_000_000, expected_s, None)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_job_whose_body_was_dropped_is_not_published_again(*, is_lost: bool) -> None:
+    """It still gets a late reply. If its link is lost, the caller learns at once that no reply will come."""
+    publish, client = AsyncMock(), RpcClient()
+    channel, held = link(publish), HeldJob(job(), HeldJob.drop_body)
+    connection = SimpleNamespace(
+        linked=AsyncMock(return_value=channel), is_failing_over=False, routing_check=AsyncMock()
+    )
+    asking = asyncio.create_task(client.ask(connection, held, timeout=60.0, attempt_timeout=0.01))
+    await until(lambda: connection.routing_check.before_publishing.called)
+    if is_lost:
+        channel.lost.set_result("connection reset")
+        with pytest.raises(BrokerUnreachable, match="the broker has the job"):
+            await asking
+    else:
+        client.on_reply(held.message.correlation_id, reply := RawReply("application/json", b"{}"))
+        assert await asking is reply
+    assert (publish.call_count, held.message.body) == (1, b"")

@@ -12,7 +12,7 @@ from starlette.types import Receive, Scope, Send
 from uvicorn import Config
 from uvicorn.server import ServerState
 
-from heimdall.gateway.connections import Connections
+from heimdall.gateway.connections import HOLD_BACK, Connections
 from heimdall.gateway.metrics import GatewayMetrics
 from heimdall.gateway.options import GatewayLimits
 
@@ -123,7 +123,8 @@ class Upload:
             b"POST / HTTP/1.1\r\nHost: a\r\nOrigin: https://page.example\r\nContent-Length: 16000000\r\n\r\n"
         )
 
-    async def _read(self, _scope: Scope, receive: Receive, _send: Send) -> None:
+    async def _read(self, scope: Scope, receive: Receive, _send: Send) -> None:
+        self.scope = scope
         while (await receive())["type"] != "http.disconnect":
             pass
         self.is_held = False
@@ -205,3 +206,16 @@ async def test_only_a_slow_upload_gives_way_to_a_waiting_client(bytes_per_s: int
     upload, _waiting = Upload(connections), Upload(connections)
     await upload.send(bytes_per_s, seconds=2)
     assert upload.transport.abort.called is is_evicted
+
+
+@pytest.mark.usefixtures("stopped_clock")
+async def test_upload_is_not_slow_while_the_gateway_holds_it_back() -> None:
+    """Its time limit begins anew when its turn comes."""
+    upload = Upload(Connections(GatewayLimits(), GatewayMetrics()))
+    await upload.send(0, seconds=15)
+    with upload.scope[HOLD_BACK]():
+        await upload.send(0, seconds=60)
+    await upload.send(0, seconds=19)
+    upload.transport.write.assert_not_called()
+    await upload.send(0, seconds=2)
+    assert upload.transport.write.call_args.args[0].startswith(b"HTTP/1.1 408 ")

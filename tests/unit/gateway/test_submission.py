@@ -40,12 +40,12 @@ async def test_transmitter_query_parameters_apply_to_every_body_type(ask: AsyncM
     """Transmitter parameters are added to JSON, SigMF and file uploads, and timestamps keep all their digits."""
     query = {"band_hz": "-2k:500", "height_m": 10000, "height_sigma_m": 3000}
     await post(json=ARRIVALS, params=query)
-    assert json.loads(ask.call_args.args[1].body) == ARRIVALS | {"transmitter": TRANSMITTER}
+    assert json.loads(ask.call_args.args[1].message.body) == ARRIVALS | {"transmitter": TRANSMITTER}
     await post(files={"metadata": json.dumps(metadata()), "dataset": tone()}, params=query)
     await post(
         files={"file": ("a.cf32", tone())}, params=query | {"sample_rate": "48k", "rx": "a=45,7", "time_sigma_ns": 50}
     )
-    sigmf, file = (json.loads(call.args[1].headers["sigmf"])["global"] for call in ask.call_args_list[1:])
+    sigmf, file = (json.loads(call.args[1].message.headers["sigmf"])["global"] for call in ask.call_args_list[1:])
     assert sigmf["heimdall:transmitter"] == file["heimdall:transmitter"] == TRANSMITTER
     assert file["heimdall:receivers"][0]["time_sigma_ns"] == 50
 
@@ -71,13 +71,13 @@ async def test_invalid_transmitter_parameters_give_status_400(ask: AsyncMock, qu
 async def test_form_part_without_a_file_name_is_kept_as_binary(ask: AsyncMock) -> None:
     """Binary data sent with `curl -F 'dataset=<file'` reaches the job unchanged."""
     await post(files={"metadata": (None, json.dumps(metadata())), "dataset": (None, tone())})
-    assert ask.call_args.args[1].body == tone()
+    assert ask.call_args.args[1].message.body == tone()
 
 
 async def test_trace_context_is_forwarded_to_the_job(ask: AsyncMock) -> None:
     """`traceparent` is forwarded and allowed by CORS. A `tracestate` that could overflow the AMQP frame is dropped."""
     await post(json=ARRIVALS, headers={"traceparent": TRACE, "tracestate": "a=" + "b" * 600})
-    assert ask.call_args.args[1].headers == {"traceparent": TRACE, CALLER_HEADER: ANY}
+    assert ask.call_args.args[1].message.headers == {"traceparent": TRACE, CALLER_HEADER: ANY}
     asked = {"Origin": "https://a.example", "Access-Control-Request-Method": "POST"}
     async with served("https://a.example") as http:
         answer = await http.options("/predict", headers=asked | {"Access-Control-Request-Headers": "traceparent"})
@@ -113,7 +113,7 @@ async def test_ground_truth_may_include_an_uncertainty(ask: AsyncMock, monkeypat
     """
     monkeypatch.setattr(Caller, "anonymous", property(lambda _: False, lambda *_: None))
     await post(json=ARRIVALS, params={"truth": "45,7.5,sigma=0.05km"})
-    headers = ask.call_args.args[1].headers
+    headers = ask.call_args.args[1].message.headers
     assert (json.loads(headers["truth"]), headers["heimdall-truth-sigma-m"]) == (POINT, "50.0")
 
 

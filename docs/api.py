@@ -22,7 +22,7 @@ from heimdall.wire.problems import ERROR_TABLE, ErrorCode
 
 SECTIONS: Final = {
     "Locate in this process": "locate locate_all Locator Pool",
-    "Locate through workers": "BlockingClient HeimdallClient follow JobOptions PublishOptions ClaimStore",
+    "Locate through workers": "BlockingClient HeimdallClient follow Outcomes JobOptions PublishOptions ClaimStore",
     "Results": "LocalizationResult BatchResult Transmitters LocatedTransmitter Track TrackPoint InputReport",
     "Make a job": "Capture receiver Receiver Point Arrivals Arrival Transmission Transmitter Within SampleRange cut",
     "Read files": "load load_together read_receivers read_arrivals ReadOptions Window Loaded Calibration",

@@ -20,6 +20,8 @@ EXPECTED = {
     "program": r"latitude=.* 1\n",
     "follow": r"captured +session(.*\n)*.*followed: fixes=\d+",
     "locate": r"job +scene-1(.*\n)*.*job +scene-1",
+    "recent": r"job +scene-1",
+    "listing": r"scene-1 \d{4}-",
     "plain": r"68% within \d+ m x \d+ m",
     "roll out": r"can serve: (.*\n)*canary 2 at 10 %: 1 of 1 workers agree\n(.*\n)*promote 2: 1 of 1 workers agree",
     "roll back": r"production is version 1, was 2\n(.*\n)*rollback: 1 of 1 workers agree",

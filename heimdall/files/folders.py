@@ -35,6 +35,7 @@ _LONGEST_NAME: Final = 60
 _NAMED: Final = 5
 _FIRST_SWEEP: Final = 100
 _OTHER_FILES: Final = "files other than recordings"
+_SUBFOLDERS: Final = "subfolders"
 logger = logging.getLogger(__name__)
 
 POLL_S: Final = 0.5
@@ -53,10 +54,12 @@ class FolderListing:
     Attributes:
         recordings: one file per recording.
         others: files that are neither a recording nor a part of one.
+        subfolders: the folders in it, unless they are a part of a recording.
     """
 
     recordings: list[Path]
     others: list[Path]
+    subfolders: list[Path]
 
     def note(self, folder: Path) -> str | None:
         """Return a message that lists the ignored files, or None if there are none."""
@@ -69,7 +72,13 @@ class FolderListing:
         )
 
     def report_others(self, folder: Path, report: InputReport) -> None:
-        """Log and count the files that were skipped because they are not recordings."""
+        """Log and count the subfolders that were skipped, and the files that are not recordings."""
+        for subfolder in self.subfolders:
+            report.hold(_SUBFOLDERS, subfolder, str(subfolder))
+        if self.subfolders:
+            names = abridged((subfolder.name for subfolder in self.subfolders), _NAMED)
+            text = f"{folder}: {len(self.subfolders)} subfolder(s) not searched: {names}. Name a folder to have it read"
+            logger.warning("%s", printable(text))
         for file in self.others:
             report.hold(_OTHER_FILES, file, str(file))
         if note := self.note(folder):
@@ -87,8 +96,10 @@ def files_in(folder: Path, *, unreadable: Collection[Path] = ()) -> FolderListin
         CaptureError: the folder is unreadable, or a collection in it is not valid.
     """
     try:
-        with os.scandir(folder) as entries:
-            names = sorted(entry.name for entry in entries if entry.is_file())
+        with os.scandir(folder) as scanning:
+            entries = list(scanning)
+        names = sorted(entry.name for entry in entries if entry.is_file())
+        subfolders = [] if CHANNEL in names else sorted(folder / entry.name for entry in entries if entry.is_dir())
     except OSError as error:
         raise CaptureError(f"{folder}: {error.strerror}") from None
     files = [file for file in map(folder.joinpath, names) if not is_apple_double(file)]
@@ -100,7 +111,7 @@ def files_in(folder: Path, *, unreadable: Collection[Path] = ()) -> FolderListin
     parts.update(map(header_file, known))
     parts.update(part for file in collections for part in _streams_of(file, unreadable))
     recordings = [file for file in known if file not in parts]
-    return FolderListing(recordings, sorted(set(files) - set(known) - parts))
+    return FolderListing(recordings, sorted(set(files) - set(known) - parts), subfolders)
 
 
 def identity(files: Iterable[Path]) -> str:
@@ -154,7 +165,7 @@ class WatchedFolder:
     Args:
         options: how to read the folder's files.
         settled_s: how long a file must be unchanged to count as complete.
-        is_expected: returns True for files that are not recordings but should be skipped silently.
+        is_expected: returns True for subfolders, and files other than recordings, that need not be reported.
         by_file: whether to treat each file of a Digital RF channel as a separate recording.
         report: counts the files that are skipped.
     """
@@ -180,6 +191,10 @@ class WatchedFolder:
         self._done: dict[Path, _States] = {}
         self._others: set[Path] = set()
         self._sweep_at = _FIRST_SWEEP
+        self.subfolders: list[Path] = []
+        """The subfolders at the last look."""
+        self.is_pending = True
+        """Whether a file was not yet complete, or not yet given up, at the last look."""
 
     def look(self) -> dict[Path, list[Source]]:
         """Return the files whose recordings became complete since the last call."""
@@ -192,7 +207,8 @@ class WatchedFolder:
         if self._by_file and self._folder / CHANNEL in files:
             files = [*(file for file in files if file.name != CHANNEL), *files_of(self._folder)]
         self._forget_gone()
-        looked = ((file, self._grown(file) if file.name == CHANNEL else self._look_at(file)) for file in files)
+        looked = [(file, self._grown(file) if file.name == CHANNEL else self._look_at(file)) for file in files]
+        self.is_pending = any(self._finished.get(file) != self._changed.get(file, ("", 0))[0] for file in files)
         return {file: sources for file, sources in looked if sources}
 
     def _forget_gone(self) -> None:
@@ -205,14 +221,16 @@ class WatchedFolder:
         self._sweep_at = max(_FIRST_SWEEP, 2 * len(self._changed))
 
     def _recordings(self, given_up: Collection[Path]) -> list[Path]:
-        """List the folder's recordings, and log any other file the first time it is seen."""
+        """List the folder's recordings, and log anything else the first time it is seen."""
         found = files_in(self._folder, unreadable=given_up)
-        new = [file for file in found.others if file not in self._others and not self._is_expected(file)]
-        gone = self._others.difference(found.others)  # Renamed when complete, or joined by their metadata.
-        for file in gone:
-            self._report.release(_OTHER_FILES, file)
-        self._others = (self._others - gone).union(new)
-        FolderListing([], new).report_others(self._folder, self._report)
+        self.subfolders, present = found.subfolders, {*found.others, *found.subfolders}
+        new = {path for path in present - self._others if not self._is_expected(path)}
+        for path in self._others - present:  # Renamed when complete, or joined by their metadata.
+            self._report.release(_OTHER_FILES, path)
+            self._report.release(_SUBFOLDERS, path)
+        self._others = present
+        news = FolderListing([], sorted(new.intersection(found.others)), sorted(new.intersection(found.subfolders)))
+        news.report_others(self._folder, self._report)
         return found.recordings
 
     def _grown(self, channel: Path) -> list[Source]:

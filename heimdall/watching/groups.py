@@ -18,6 +18,9 @@ _MINUTE_NS: Final = 60 * 10**9
 _REMEMBERED: Final = 1000
 """Number of past file groups remembered for matching files that arrive late. With 30 s files, this covers hours."""
 
+Minute = tuple[Path | None, int]
+"""A minute since the Unix epoch, within a task folder or outside of all."""
+
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
@@ -25,9 +28,10 @@ class Delivery:
 
     Attributes:
         receiver: a key that identifies the receiver.
-        start_ns: the Unix time of the first sample, according to the file.
+        start_ns: the Unix time of the first sample, according to the file. In a task folder, it is 0 if unknown.
         frequency_hz: the centre frequency, or None if the file does not give it.
         width_hz: the sample rate.
+        task: the task folder that holds the file, if any. Its files are grouped only with each other.
     """
 
     path: Path
@@ -36,6 +40,7 @@ class Delivery:
     end_ns: int
     frequency_hz: float | None
     width_hz: float
+    task: Path | None = None
 
     @property
     def duration_ns(self) -> int:
@@ -43,9 +48,9 @@ class Delivery:
         return self.end_ns - self.start_ns
 
     @property
-    def minutes(self) -> range:
-        """The minutes since the Unix epoch that the recording overlaps."""
-        return range(self.start_ns // _MINUTE_NS, self.end_ns // _MINUTE_NS + 1)
+    def minutes(self) -> list[Minute]:
+        """The minutes that the recording overlaps."""
+        return [(self.task, minute) for minute in range(self.start_ns // _MINUTE_NS, self.end_ns // _MINUTE_NS + 1)]
 
     def share_with(self, other: "Delivery") -> float:
         """Return the overlap in time as a fraction of the shorter file, or 0 if the frequencies differ too much."""
@@ -67,7 +72,7 @@ class Group:
 
     files: dict[Path, Delivery] = field(default_factory=dict)
     changed_s: float | None = None
-    minutes: set[int] = field(default_factory=set)
+    minutes: set[Minute] = field(default_factory=set)
 
     @property
     def receivers(self) -> set[Hashable]:
@@ -119,7 +124,7 @@ class Grouper:
         self._wait_s = wait_s
         self._waiting: list[Group] = []
         self._handed_out: dict[Group, None] = {}
-        self._by_minute: dict[int, dict[Group, None]] = {}
+        self._by_minute: dict[Minute, dict[Group, None]] = {}
         """An index of the groups by minute, so that a file is only compared with groups near its time."""
 
     def add(self, file: Delivery, now_s: float) -> bool:

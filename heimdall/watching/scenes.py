@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +27,7 @@ from heimdall.receivers.names import named_in
 from heimdall.watching.groups import Delivery, Group, Grouper
 from heimdall.watching.journal import Journal
 from heimdall.watching.positions import TABLE, Positions, may_hold_positions
+from heimdall.watching.tasks import TaskFolders
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
@@ -52,7 +54,7 @@ class SceneWatcher:
     """Finds sets of simultaneous recordings in folders as their files complete. Unusable files are skipped.
 
     Args:
-        folders: the folders to watch, which must exist.
+        folders: the folders to watch, which must exist. Each of their subfolders holds the files of one task.
         options: how to read the files. Receivers are also discovered in the folders, see `Positions`.
         journal: an open journal.
         wait_s: how long to wait for missing receivers after a group's latest file.
@@ -72,11 +74,10 @@ class SceneWatcher:
     ) -> None:
         self._report = report or InputReport()
         self._options, self._alone, self._journal = options, as_one_channel(options), journal
-        self._folders = [
-            WatchedFolder(folder, self._alone, settled_s, may_hold_positions, by_file=True, report=self._report)
-            for folder in folders
-        ]
+        watch = partial(WatchedFolder, options=self._alone, settled_s=settled_s, by_file=True, report=self._report)
         self._paths = folders
+        self._folders = [watch(folder, is_expected=self._is_expected) for folder in folders]
+        self._tasks = TaskFolders(watch)
         self._positions = Positions(folders, options.receivers)
         self._grouper = Grouper(wait_s)
         self._receivers: tuple[Receiver, ...] = ()
@@ -91,6 +92,7 @@ class SceneWatcher:
     def look(self) -> Iterator[Scene]:
         """Yield the sets of recordings that have become ready since the last call, opening each lazily."""
         complete = {path: sources for folder in self._folders for path, sources in folder.look().items()}
+        complete |= self._tasks.look(path for each in self._folders for path in each.subfolders if self._is_task(path))
         before, self._receivers = self._receivers, self._positions.receivers()
         files = []
         for path in sorted({*complete, *(self._unnamed if before != self._receivers else ())}):
@@ -108,14 +110,24 @@ class SceneWatcher:
             with _skipping(self._report, len(group.files)):
                 yield self._of_group(group)
 
+    def _is_task(self, subfolder: Path) -> bool:
+        """Return whether a subfolder is a task's. A hidden one may still be filled, and be renamed when complete."""
+        return not subfolder.name.startswith(".") and subfolder not in self._paths
+
+    def _is_expected(self, path: Path) -> bool:
+        return (path in self._paths or self._is_task(path)) if path.is_dir() else may_hold_positions(path)
+
     def _delivery(self, path: Path, captures: Sequence[StoredCapture]) -> Delivery | None:
         """Return a file's receiver, time span and frequency, or None while its receiver is unknown."""
         first = captures[0]
         times = [(capture.start_ns, capture.duration_s) for capture in captures if capture.start_ns is not None]
+        task = path.parent if path.parent in self._tasks else None
+        if task and not times:
+            times = [(0, first.duration_s)]
         if not times:
             raise CaptureError(
                 f"{first.title}: the file has no start time, so it cannot be matched with the other receivers' files: "
-                "record the time in its metadata or its name"
+                "record the time in its metadata or its name, or put the files of each task into a subfolder"
             )
         named = self._named(path)
         if named is None and not first.receivers:
@@ -137,6 +149,7 @@ class SceneWatcher:
             end_ns=max(start_ns + round(duration_s * NANOSECONDS) for start_ns, duration_s in times),
             frequency_hz=first.center_frequency,
             width_hz=first.sample_rate,
+            task=task,
         )
 
     def _named(self, path: Path) -> Receiver | None:
@@ -169,7 +182,7 @@ class SceneWatcher:
         for file in unknown:
             if not self._grouper.add(file, time.monotonic()):
                 why = "it arrived after the other receivers' files had been used; increase --wait"
-                self._report.skip("files", f"{file.path.name}: {why}")
+                self._report.skip("files", f"{_name(file)}: {why}")
 
     def _of_group(self, group: Group) -> Scene:
         files = group.usable()
@@ -183,7 +196,7 @@ class SceneWatcher:
             self._report.add("files", text, len(stubs))
             _warn(text)
         if missing := [receiver.id for receiver in self._receivers if receiver.id in self._seen - group.receivers]:
-            _warn(f"{files[0].path.name} and {len(files) - 1} more: continuing without {', '.join(missing)}")
+            _warn(f"{_name(files[0])} and {len(files) - 1} more: continuing without {', '.join(missing)}")
         return self._combined(files, None)
 
     def _combined(self, files: Sequence[Delivery], journal_number: int | None) -> Scene:
@@ -208,6 +221,8 @@ class SceneWatcher:
         number = int(identity(path for captures in opened for path in captures[0].files)[:_DIGITS], 16)
         if journal_number not in {None, number}:
             return ()
+        if files[0].task and all(capture.start_ns is None for captures in opened for capture in captures):
+            opened = _starting_together(opened)
         scene = combined(opened, self._options, named=all(file.receiver in by_id for file in files))
         if journal_number is None:
             for file in files:
@@ -220,6 +235,15 @@ def _of_one_receiver(sources: Sequence[Source]) -> list[StoredCapture]:
     return [source for source in sources if isinstance(source, StoredCapture) and source.channels == 1]
 
 
+def _starting_together(files: Sequence[Sequence[StoredCapture]]) -> list[list[StoredCapture]]:
+    """Give the files of a task one start time: the second in which the first of them was written."""
+    try:
+        written_s = min(int(captures[0].files[0].stat().st_mtime) for captures in files)
+    except OSError as error:
+        raise CaptureError(f"{error.filename}: {error.strerror}") from None
+    return [[replace(capture, start_ns=written_s * NANOSECONDS) for capture in captures] for captures in files]
+
+
 def _key(file: Delivery) -> str:
     """Return a file's journal key, which stays the same if the file grows."""
     text = f"{file.path.resolve()} {file.frequency_hz} {round(file.start_ns / NANOSECONDS, 1)}"
@@ -227,7 +251,11 @@ def _key(file: Delivery) -> str:
 
 
 def _names(files: Iterable[Delivery]) -> str:
-    return ", ".join(file.path.name for file in files)
+    return ", ".join(map(_name, files))
+
+
+def _name(file: Delivery) -> str:
+    return file.path.name if file.task is None else f"{file.task.name}/{file.path.name}"
 
 
 @contextmanager

@@ -1,7 +1,8 @@
 """Complex arrays in numpy, MATLAB and HDF5 files.
 
 A file with several variables must contain exactly one complex array. Scalars with common names, such as `fs` or `fc`,
-give its sample rate and centre frequency. HDF5 files, and MATLAB files since version 7.3, need the extra `hdf5`.
+give its sample rate and centre frequency, and the file's name may give its time. HDF5 files, and MATLAB files since
+version 7.3, need the extra `hdf5`.
 """
 
 import json
@@ -22,8 +23,9 @@ from heimdall.files.notes import Routine
 from heimdall.files.readers import variables
 from heimdall.files.readers.child import read_in_child
 from heimdall.files.readers.digital_rf import CHANNEL, open_digital_rf
+from heimdall.files.readers.hints import Hints, hints_in_name
 from heimdall.files.readers.magic import HDF5, head
-from heimdall.files.reading import ReadOptions, file_or_option, given_start_ns, unknown_rate
+from heimdall.files.reading import ReadOptions, file_or_option, unknown_rate
 from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import (
     ArraySamples,
@@ -157,6 +159,8 @@ def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], op
     if rate is None:
         raise CaptureError(unknown_rate(path.name))
     own = _first(positive, _FREQUENCIES)
+    hints = Hints("its name", start_ns=hints_in_name(path.name).start_ns)
+    shape = f"{path.name}: its shape is {rows.shape}, so each column is read as a channel" if by_column else None
     return StoredCapture(
         name=path.stem,
         title=path.name,
@@ -164,9 +168,9 @@ def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], op
         samples=samples,
         sample_rate=rate,
         center_frequency=file_or_option(where, "its centre frequency", own, option.FREQUENCY, options.center_frequency),
-        start_ns=given_start_ns(options),
+        start_ns=hints.unless_given(options)[1],
         receivers=options.receivers,
-        notes=(f"{path.name}: its shape is {rows.shape}, so each column is read as a channel",) if by_column else (),
+        notes=tuple(filter(None, [shape, hints.note(path.name, options)])),
     )
 
 

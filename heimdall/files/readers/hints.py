@@ -22,7 +22,8 @@ _FREQUENCY: Final = re.compile(rf"{_NUMBER}\s?([kKMG]?)[hH][zZ](?![a-zA-Z])", re
 _TWO_NUMBERS: Final = re.compile(r"(?<![\d-])\d{2,4}_\d{1,3}\s?[kMG][hH][zZ]", re.ASCII)
 """Matches ambiguous frequencies such as `433_92MHz`, which may mean 433.92 MHz or 92 MHz."""
 _RATE: Final = re.compile(rf"{_NUMBER}\s?([kKMG]?)(?:[sS][pP][sS]|[sS]/s)(?![a-zA-Z])", re.ASCII)
-_UTC: Final = re.compile(r"(?<!\d)(\d{8})[_T-](\d{6})Z", re.ASCII)
+_UTC: Final = re.compile(r"(?<!\d)(\d{8}|\d{4}-\d\d-\d\d)[_T-](\d{6}|\d\d[-:]\d\d[-:]\d\d)(\.\d{1,9})?Z", re.ASCII)
+"""Matches `20260301T101500Z` and `2026-03-01T10-15-00Z`, also with a fraction of a second."""
 _SDRANGEL: Final = re.compile(r"_(\d{4}-\d\d-\d\d)T(\d\d_\d\d_\d\d)_(\d{3})", re.ASCII)
 _TXT_SUFFIX: Final = ".txt"
 PORTAPACK_SUFFIXES: Final = frozenset({".c16", ".c8"})
@@ -124,7 +125,7 @@ def _start_ns(stem: str) -> int | None:
     if match := _SDRANGEL.search(stem):
         return _instant(match[1].replace("-", ""), f"{match[2].replace('_', '')}.{match[3]}")
     match = _UTC.search(stem)
-    return _instant(match[1], match[2]) if match else None
+    return _instant(match[1].replace("-", ""), re.sub("[-:]", "", match[2]) + (match[3] or "")) if match else None
 
 
 def _instant(date: str, time: str) -> int | None:

@@ -1,15 +1,17 @@
 """Tests for watching folders and grouping simultaneous files from several receivers into scenes."""
 
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from heimdall import ReadOptions
 from heimdall.files import folders
 from heimdall.files.folders import identity
-from heimdall.watching import scenes
+from heimdall.files.windows import Stretch
+from heimdall.watching import scenes, tasks
 from heimdall.watching.journal import Journal
 from heimdall.watching.scenes import WAIT_S, SceneWatcher
 from tests.unit.files.test_scenes import CENTRE, LISTED, NAMES, RATE, STATIONS, kiwi, sigmf
@@ -59,6 +61,7 @@ def watched(tmp_path, monkeypatch):
     harness.folder.mkdir()
     monkeypatch.setattr(folders, "time", harness)
     monkeypatch.setattr(scenes, "time", harness)
+    monkeypatch.setattr(tasks, "time", harness)
     harness.start()
     return harness
 
@@ -218,3 +221,56 @@ def test_restarted_watcher_waits_for_all_files_of_a_group_recorded_in_the_journa
         watched.start(journal=journal)
         assert watched.after() + watched.after(WAIT_S) == []
         assert caplog.text.count("already used in an earlier run") == 1
+
+
+ARRAYS = replace(LISTED, sample_rate=RATE)
+
+
+def save_arrays(folder, names, suffix="", level=0.5):
+    """Write a fifth of a second for each receiver, as arrays that differ in length and type."""
+    folder.mkdir(exist_ok=True, parents=True)
+    for index, name in enumerate(names):
+        np.save(folder / f"{name}{suffix}.npy", np.full(int(RATE / 5) - index, level, ("c8", "c16")[index % 2]))
+
+
+@pytest.mark.parametrize("written", ["_20260301T101500.{}Z", "_2026-03-01T10-15-00.{}00Z"])
+def test_arrays_are_grouped_by_the_fractional_time_in_their_names(watched, written):
+    """Two recordings within one second are two scenes."""
+    watched.start(ARRAYS)
+    for tenths in (2, 4):
+        save_arrays(watched.folder, NAMES, written.format(tenths))
+    found = [(scene[0].start_ns, len(scene[0].receivers)) for scene in watched.scenes()]
+    assert found == [(1_772_360_100_200_000_000, 4), (1_772_360_100_400_000_000, 4)]
+
+
+def test_each_subfolder_is_one_task(watched, tmp_path):
+    """Its files need no time. A task that lacks a file waits for it, and a restart forms the same scenes."""
+
+    def levels(seconds=SETTLED_S):
+        spans = [scene[0] for scene in watched.scenes(seconds)]
+        return [span.read(Stretch(0, 0, None), RATE).array()[:, 0].real.tolist() for span in spans]
+
+    with Journal(tmp_path / "journal") as journal:
+        watched.start(ARRAYS, journal)
+        save_arrays(watched.folder / "task-1", NAMES, level=0.25)
+        save_arrays(watched.folder / "task-2", THREE, level=0.5)
+        save_arrays(watched.folder / "task-3", THREE, level=0.75)
+        assert levels() == [[0.25] * 4]
+        save_arrays(watched.folder / "task-2", NAMES[3:], level=0.5)
+        os.utime(watched.folder / "task-2", ns=(1, 1))  # The test is faster than the file system's clock.
+        assert levels() == [[0.5] * 4]
+        assert levels(WAIT_S) == [[0.75] * 3]
+    with Journal(tmp_path / "journal") as journal:
+        watched.start(ARRAYS, journal)
+        assert levels() == [[0.25] * 4, [0.5] * 4, [0.75] * 3]
+
+
+def test_subfolder_that_is_not_read_is_reported_once(watched, caplog):
+    """Those are hidden and deeper ones, and all of a folder that is watched without grouping."""
+    watched.start(ARRAYS)
+    for name in (".partial", "day/task"):
+        save_arrays(watched.folder / name, NAMES)
+    assert watched.scenes() + watched.scenes() == []
+    folders.WatchedFolder(watched.folder, ARRAYS, SETTLED_S).look()
+    skipped = [message.partition("not searched: ")[2].partition(". ")[0] for message in caplog.messages]
+    assert skipped == [".partial", "task", ".partial, day"]

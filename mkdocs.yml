@@ -57,6 +57,8 @@ nav:
       - Handle errors and retries: docs/retries.md
       - Test your application: docs/testing.md
       - Positions in a web application: docs/tutorial-web.md
+      - Keep every fix: docs/archive.md
+      - Replace the inference service: docs/switching.md
       - Reference:
           - The wire protocol: docs/wire.md
           - SigMF extension: schemas/heimdall.sigmf-ext.md

@@ -1,6 +1,7 @@
 """Tests of Swagger UI and of the sample page in Chromium, and of the gateway behind nginx, with the built-in model."""
 
 import json
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,10 +16,11 @@ from selenium.webdriver.remote.webelement import WebElement
 
 from examples.demo import register_demo_model
 from examples.map.browser import emulate
+from heimdall import load
 from tests.support.gateways import ALICE, RunningGateway, running_gateway, write_tokens
 from tests.support.map_page import requested
 from tests.support.nginx import documented_location, running_nginx
-from tests.support.pages import ROOT
+from tests.support.pages import ROOT, Terminal, blocks
 from tests.support.station import PATIENCE_S, Station
 from tests.support.waiting import wait_until
 from tests.support.worlds import serving_station
@@ -237,3 +239,24 @@ def test_sample_page_fits_a_phone(sample: SamplePage) -> None:
         assert sample.driver.execute_script("return [innerWidth, document.documentElement.scrollWidth]") == [390, 390]
     finally:
         sample.driver.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_curl_commands_of_the_manual_run_as_written(
+    gateway: RunningGateway, builtin: Station, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    """The upload gets a fix, and the list then draws it. Only the gateway's port is changed."""
+    terminal, scene = Terminal(builtin, tmp_path_factory.mktemp("reader")), load(METADATA).capture
+    terminal.environment["HEIMDALL_GATEWAY_TOKEN"] = ALICE
+    rows = ["name,latitude,longitude"]
+    for name, samples, receiver in zip(("roof", "hill", "dam"), scene.array(), scene.receivers, strict=False):
+        np.save(terminal.folder / f"{name}.npy", samples)
+        rows.append(f"{name},{receiver.geolocation.latitude},{receiver.geolocation.longitude}")
+    (terminal.folder / "receivers.csv").write_text("\n".join(rows))
+    printed = {}
+    for block in blocks("docs/gateway.md"):
+        text = block.text.replace("http://127.0.0.1:8090", gateway.process.http_url).replace("curl", "curl --silent")
+        printed[block.name] = json.loads(terminal.run(block._replace(text=text))[1])
+    result = printed["upload"]
+    assert {receiver["id"] for receiver in result.get("receivers_used", ())} == {"roof", "hill", "dam"}, result
+    assert f"{result['job_id']}/0/fix" in [feature["id"] for feature in printed["recent"]["features"]]

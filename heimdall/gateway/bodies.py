@@ -18,8 +18,7 @@ from typing import Final
 from fastapi import Request
 
 from heimdall.amqp.job_message import MAX_BODY_BYTES
-from heimdall.gateway.connections import HOLD_BACK
-from heimdall.gateway.options import GatewayLimits
+from heimdall.gateway.options import HOLD_BACK, GatewayLimits
 from heimdall.gateway.problems import GatewayProblem
 
 _STEP_BYTES: Final = 320 * 1024

@@ -23,14 +23,12 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from heimdall.gateway.metrics import GatewayMetrics
-from heimdall.gateway.options import GatewayLimits
+from heimdall.gateway.options import HOLD_BACK, GatewayLimits
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.wire.job import PROBLEM_CONTENT_TYPE
 
 logger = logging.getLogger(__name__)
 
-HOLD_BACK: Final = "heimdall.hold_back"
-"""Key in a request's ASGI scope. It gives a context manager for a time in which the application reads no body."""
 _SECURE_S: Final = 1.0
 """Seconds for which a connection may be idle before it can be closed to make room for a waiting client.
 
@@ -278,7 +276,7 @@ class _Connection(HttpToolsProtocol):
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
-        self.scope[HOLD_BACK] = self._held_back  # type: ignore[literal-required]
+        self.scope[HOLD_BACK] = self._held_back  # type: ignore[typeddict-unknown-key]
         self._in_head = True
         self._await_request()
 

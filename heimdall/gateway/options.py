@@ -8,6 +8,8 @@ from heimdall.gateway.tokens import Tokens
 from heimdall.wire.job import ROUTING_KEY
 
 DEFAULT_TIMEOUT_S: Final = 30.0
+HOLD_BACK: Final = "heimdall.hold_back"
+"""Key in a request's ASGI scope. It gives a context manager for a time in which the application reads no body."""
 _MIB: Final = 1024 * 1024
 
 

@@ -13,6 +13,7 @@ import orjson
 from numpy.typing import NDArray
 from pydantic import TypeAdapter, ValidationError
 
+from heimdall.jobs.dates import date_of
 from heimdall.jobs.json_iq import read_json_iq
 from heimdall.jobs.recording import JobDataset, StatedArrivals
 from heimdall.support.job_errors import (
@@ -197,6 +198,7 @@ def read_arrivals_job(job: Arrivals, body: bytes) -> JobDataset:
         arrivals=StatedArrivals(
             delays_ns([arrival.arrival_ns for arrival in job.receivers]),
             tuple([arrival.arrival_sigma_ns or 0.0 for arrival in job.receivers]),
+            date_of(job),
         ),
     )
 

@@ -31,10 +31,12 @@ class StatedArrivals(NamedTuple):
         delay_ns: times relative to one receiver's timestamp, so that floats hold them exactly. Clock errors have not
             been subtracted.
         sigma_ns: the standard deviation of each time, excluding the clock's uncertainty.
+        date: the time of the transmission, if the job states it or its timestamps look like Unix time.
     """
 
     delay_ns: tuple[float, ...]
     sigma_ns: tuple[float, ...]
+    date: str | None = None
 
 
 class IqCapture(NamedTuple):

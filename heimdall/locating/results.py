@@ -133,11 +133,12 @@ def problem_members(error: JobError, job: JobIdentity, sample: int | None = None
 
 
 def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
-    spec = job.spec
+    spec, arrivals = job.spec, job.spec.recording.arrivals
     about: Members = {
         "job_id": spec.job_id,
         "session_id": spec.session_id,
-        "capture_time": spec.capture_time,
+        # Timestamps may count in another time scale than UTC. That suits a track, but gives no reliable age.
+        "capture_time": spec.capture_time or (arrivals.date if arrivals else None),
         "timestamp": timestamp,
         "age_ms": age_ms,
         "model": job.model,

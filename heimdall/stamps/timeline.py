@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from heimdall.stamps.dates import is_date
+from heimdall.jobs.dates import is_date
 
 _LOGGED_WITHIN_NS: Final = 1_500_000_000
 """Largest expected error of the times in a table's `time` column.

@@ -9,10 +9,10 @@ from pydantic import BaseModel
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.geo.ellipse import principal_axes
 from heimdall.geo.sites import separations_m
+from heimdall.jobs.dates import date_of
 from heimdall.locating.local_positions import add_local_positions
 from heimdall.locating.members import Members, attach_warnings, encode_members, parse_members
 from heimdall.omissions import InputReport
-from heimdall.stamps.dates import date_of
 from heimdall.steps.assumptions import weigh_assumptions
 from heimdall.steps.widen import own_covariance_m2, scale_variance
 from heimdall.transmission import Transmission, frame_of_job

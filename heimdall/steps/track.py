@@ -6,9 +6,9 @@ from collections import deque
 from typing import Final, NamedTuple
 
 from heimdall.capture import Capture
+from heimdall.jobs.dates import stamp_ns
 from heimdall.output.entries import Found
 from heimdall.output.wording import format_frequency
-from heimdall.stamps.dates import stamp_ns
 from heimdall.tracking.tracks import Tracks
 from heimdall.transmission import Transmission
 from heimdall.wire.events import SampleResult

@@ -312,11 +312,14 @@ class JobFields(WireModel):
         description="The label that groups the fixes of one transmitter; null if the job has none."
     )
     capture_time: DateTime | None = Field(
-        description="When the signal was recorded, as ISO 8601; null if the job does not say."
+        description=(
+            "When the signal was recorded, as ISO 8601. If the job does not say, it comes from times of arrival that "
+            "look like Unix time, or is null."
+        )
     )
     timestamp: DateTime = Field(description="When the result was computed, as ISO 8601 in UTC.")
     age_ms: float | None = Field(
-        description="`timestamp` minus `capture_time`, in milliseconds; null without a capture time."
+        description="`timestamp` minus `capture_time`, in milliseconds; null unless the job states that time."
     )
     model: ModelReference = Field(description="The model that computed the result.")
     model_version: str = Field(description="The same as `model.version`.")

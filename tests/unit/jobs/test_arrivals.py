@@ -9,8 +9,10 @@ from examples.demo import MODELS
 from heimdall.errors import LocalizationError
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.local import Locator
+from heimdall.locating.file_model import FileModel
+from heimdall.solver import BUILTIN
 from heimdall.support.job_errors import MalformedMetadata
-from heimdall.wire.job import Arrivals
+from heimdall.wire.job import Arrivals, JobHeaders
 from heimdall.wire.transmitter import Transmitter
 from tests.support.networks import NS_PER_M, UNIX_NS, Layout, builtin
 
@@ -129,3 +131,11 @@ def test_transmitter_options_are_part_of_the_cache_key():
     assert len(set(keys)) == len(keys)
     assert keys[0] == b'["ci8",1,48000.0,145000000.0][]'
     assert read_json(b'{"iq_data": [[0, 1]], "transmitter": {"height_m": 5}}').transmitter == Transmitter(height_m=5)
+
+
+@pytest.mark.parametrize(("origin_ns", "date"), [(1_772_625_600 * 10**9, "2026-03-04T12:00:00.0000"), (0, "")])
+def test_workers_result_is_dated_by_timestamps_in_unix_time(origin_ns, date):
+    """Those who follow the events can then track by it. The job itself states no time, so it has no age."""
+    body = json.dumps(document(*(origin_ns + round(path_m * NS_PER_M) for path_m in LAYOUT.ground_m())))
+    (result,) = FileModel(BUILTIN).answer([(Arrivals.model_validate_json(body), "a")], JobHeaders())
+    assert ((result["capture_time"] or "")[:24], result["age_ms"]) == (date, None)

@@ -3,8 +3,8 @@
 import pytest
 
 from heimdall import CaptureError, receiver
+from heimdall.jobs.dates import date_of
 from heimdall.receivers.table import read_receivers
-from heimdall.stamps.dates import date_of
 from heimdall.stamps.stream import read_arrivals
 from heimdall.wire.transmitter import Transmitter
 

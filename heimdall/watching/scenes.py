@@ -77,7 +77,7 @@ class SceneWatcher:
         watch = partial(WatchedFolder, options=self._alone, settled_s=settled_s, by_file=True, report=self._report)
         self._paths = folders
         self._folders = [watch(folder, is_expected=self._is_expected) for folder in folders]
-        self._tasks = TaskFolders(watch)
+        self._tasks = TaskFolders(partial(watch, is_expected=_is_description))
         self._positions = Positions(folders, options.receivers)
         self._grouper = Grouper(wait_s)
         self._receivers: tuple[Receiver, ...] = ()
@@ -233,6 +233,11 @@ class SceneWatcher:
 def _of_one_receiver(sources: Sequence[Source]) -> list[StoredCapture]:
     """Return a file's single-channel captures. The list is empty if the file holds several receivers."""
     return [source for source in sources if isinstance(source, StoredCapture) and source.channels == 1]
+
+
+def _is_description(path: Path) -> bool:
+    """Return whether a file is a recorder's own note on the array beside it. Each task would report these again."""
+    return path.suffix == ".json" and path.with_suffix(".npy").exists()
 
 
 def _starting_together(files: Sequence[Sequence[StoredCapture]]) -> list[list[StoredCapture]]:

@@ -73,12 +73,20 @@ def read_form(content_type: str, body: bytes) -> Form:
         raise _invalid_form("its Content-Type has no boundary; let the HTTP library set that header")
     in_memory = {"MAX_MEMORY_FILE_SIZE": len(body)}
     try:
-        FormParser(MULTIPART, add, add, lambda: ended.append(True), boundary, config=in_memory).write(body)
+        _parse(FormParser(MULTIPART, add, add, lambda: ended.append(True), boundary, config=in_memory), body)
     except FormParserError as error:
         raise _invalid_form(str(error)) from None
     if not ended:
         raise _invalid_form("it does not end with its boundary")
     return form
+
+
+def _parse(parser: FormParser, body: bytes) -> None:
+    try:
+        parser.write(body)
+    finally:
+        # The parser and its callbacks refer to each other, which would keep all parts until a garbage collection.
+        parser.parser = None
 
 
 def _invalid_form(reason: str) -> GatewayProblem:

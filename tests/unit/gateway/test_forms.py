@@ -1,5 +1,7 @@
 """Tests for parsing `multipart/form-data` request bodies."""
 
+import tracemalloc
+
 import pytest
 
 from heimdall.gateway.problems import GatewayProblem
@@ -67,3 +69,18 @@ def test_malformed_form_is_refused_without_a_warning_in_the_log(caplog):
     with pytest.raises(GatewayProblem, match="not valid multipart"):
         read_form(TYPE, body(b"Content\rDisposition: form-data\r\n\r\nx"))
     assert not caplog.records
+
+
+@pytest.mark.parametrize("filename", [b"", b'; filename="x"'])
+@pytest.mark.usefixtures("no_garbage_collector")
+def test_form_is_freed_without_garbage_collection(filename: bytes) -> None:
+    """Otherwise the limit on the bodies in memory would not hold."""
+    size = 1_000_000
+    body = b'--b\r\nContent-Disposition: form-data; name="dataset"%s\r\n\r\n%s\r\n--b--\r\n' % (filename, bytes(size))
+    tracemalloc.start()
+    try:
+        assert len(read_form("multipart/form-data; boundary=b", body)["dataset"][0].content) == size
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert held < size

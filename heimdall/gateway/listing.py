@@ -72,7 +72,8 @@ def _features(result: dict[str, Any]) -> list[dict[str, Any]]:
         if not fix["geojson"]["features"]:
             about = (result[name] for name in ("session_id", "capture_time", "model_version"))
             identity, position = FixIdentity(result["job_id"], fix.get("sample", 0), *about), fix["position"]
-            fix["geojson"]["features"] = [point_feature(identity, (position["longitude"], position["latitude"]))]
+            point = point_feature(identity, position["latitude"], position["longitude"], fix["ellipse"]["semi_minor_m"])
+            fix["geojson"]["features"] = [point]
             mark_geojson(fix)
         features += fix["geojson"]["features"]
     return features

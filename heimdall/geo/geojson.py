@@ -116,9 +116,12 @@ def _rings(latitude_deg: float, longitude_deg: float, ellipses: Sequence[ErrorEl
     return [Ring(latitude_deg, longitude_deg, a, b, azimuth, decimals, every) for a, b, azimuth, _ in ellipses]
 
 
-def point_feature(identity: FixIdentity, point: tuple[float, float]) -> dict[str, Any]:
-    """Build only the last feature of a fix's FeatureCollection: its position, given as (longitude, latitude)."""
-    return _point(*_described(identity), point)
+def point_feature(
+    identity: FixIdentity, latitude_deg: float, longitude_deg: float, semi_minor_m: float
+) -> dict[str, Any]:
+    """Build only the last feature of a fix's FeatureCollection: its position, rounded to suit its ellipse."""
+    decimals = coordinate_decimals(semi_minor_m)
+    return _point(*_described(identity), (round(longitude_deg, decimals), round(latitude_deg, decimals)))
 
 
 def _described(identity: FixIdentity) -> tuple[str, dict[str, Any]]:

@@ -28,12 +28,12 @@ SECTIONS: Final = {
     "Read files": "load load_together read_receivers read_arrivals ReadOptions Window Loaded Calibration",
     "Train a model": "Preprocessor",
     "Errors": "HeimdallError CaptureError InvalidUrl PortUnavailable BrokerUnreachable PublishRefused "
-    "LocalizationTimeout LocalizationError BadReply ModelRejected Problem ErrorCode",
+    "StoreUnreachable LocalizationTimeout LocalizationError BadReply ModelRejected Problem ErrorCode",
     "Testing": "testing.LocalClient testing.ReceivedJob",
 }
 """The sections of the API reference in reading order, each with the exported names that it documents."""
-_HOOKS: Final = frozenset({"parts", "begins_s", "caption", "further_columns"})
-"""Members of results that only Heimdall's own output code calls."""
+_HOOKS: Final = frozenset({"parts", "begins_s", "caption", "further_columns", "stored", "page", "model_pages"})
+"""Members that only Heimdall's own output code, gateway and map call."""
 _OPENING: Final = """# The Python API
 
 This page describes everything that `heimdall` exports. [Call workers from Python](python.md) shows the clients in use.

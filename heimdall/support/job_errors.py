@@ -191,9 +191,17 @@ class ClaimRefused(JobError):
 
 
 class ClaimMissing(JobError):
-    """The dataset that the job's claim check refers to does not exist, or the worker lacks permission to read it."""
+    """The dataset that the job's claim check refers to does not exist, or the worker lacks permission to read it.
+
+    Args:
+        is_store_missing: whether its whole bucket or allowed folder is missing, as if a volume is not mounted.
+    """
 
     code = ErrorCode.CLAIM_MISSING
+
+    def __init__(self, detail: str, errors: Sequence[ProblemError] = (), *, is_store_missing: bool = False) -> None:
+        super().__init__(detail, errors)
+        self.is_store_missing = is_store_missing
 
 
 class ClaimMismatch(JobError):

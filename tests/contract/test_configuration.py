@@ -29,7 +29,7 @@ CLAIMS = {"claim_sources": "file:///data", "memory_budget_bytes": 2**31}
     [
         {"prefetch_count": 127},
         {"memory_budget_bytes": 2**29},
-        CLAIMS | {"memory_budget_bytes": 2**30},
+        CLAIMS | {"memory_budget_bytes": 2**30, "max_batch_size": 32},
         CLAIMS | {"claim_max_bytes": 2**27},
         CLAIMS | {"claim_timeout_s": 60},
     ],

@@ -36,6 +36,7 @@ _NOT_THERE: Final = frozenset({"NoSuchKey", "NoSuchBucket", "AccessDenied", "403
 
 S3 returns 403 for a missing key if the user lacks permission to list the bucket.
 """
+_MISSING: Final = "does not exist, or this worker lacks the permission to read it"
 _SOURCE: Final = re.compile(r"s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](?:/[^\x00-\x1f\x7f]*)?|file:///[^\x00-\x1f\x7f]+")
 USER: Final = "{user}"
 """Placeholder in an allow-list entry that is replaced by the publisher's broker-validated user name."""
@@ -44,10 +45,6 @@ _NO_SEGMENTS: Final = ("", ".", "..")
 
 
 Chunks = Iterator[bytes]
-
-
-class StoreMissing(ClaimMissing):
-    """Not only the dataset is missing, but its bucket or its allowed folder, as if a volume is not mounted."""
 
 
 class Store(Protocol):
@@ -84,7 +81,7 @@ class FileStore:
         try:
             root = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
-            raise _file_error(url, error, StoreMissing) from None
+            raise _file_error(url, error, is_root=True) from None
         try:
             descriptor = _open_below(root, path.removeprefix(folder).split("/"))
         except OSError as error:
@@ -120,11 +117,11 @@ def _chunks(url: str, descriptor: int) -> Chunks:
         raise _file_error(url, error) from None
 
 
-def _file_error(url: str, error: OSError, missing: type[ClaimMissing] = ClaimMissing) -> Exception:
+def _file_error(url: str, error: OSError, *, is_root: bool = False) -> Exception:
     if error.errno in (errno.ELOOP, errno.ENOTDIR):
         return ClaimRefused(f"{url} has a symbolic link in its path, or a file in place of a folder")
     if error.errno in (errno.ENOENT, errno.EACCES, errno.EPERM, errno.ENAMETOOLONG):
-        return missing(f"{url} does not exist, or this worker lacks the permission to read it")
+        return ClaimMissing(f"{url} {_MISSING}", is_store_missing=is_root)
     return ClaimUnavailable(f"{url}: {error.strerror}")
 
 
@@ -185,8 +182,7 @@ def _s3_error(url: str, error: Exception) -> Exception:
     response = getattr(error, "response", None)
     code = str(response["Error"].get("Code", "")) if isinstance(response, dict) and "Error" in response else ""
     if code in _NOT_THERE:
-        missing = StoreMissing if code == "NoSuchBucket" else ClaimMissing
-        return missing(f"{url} does not exist, or this worker lacks the permission to read it ({code})")
+        return ClaimMissing(f"{url} {_MISSING} ({code})", is_store_missing=code == "NoSuchBucket")
     return ClaimUnavailable(f"{url}: the store failed: {type(error).__name__} {error}"[:500])
 
 

@@ -34,7 +34,7 @@ from heimdall.wire.claim import Claim, ClaimHeader, claims_of
 from heimdall.wire.job import SIGMF_CONTENT_TYPE
 from heimdall.wire.problems import ProblemError
 from worker.jobs.channels import MOST_GROWTH, Fetched, joined
-from worker.jobs.claim_stores import FILES_AT_ONCE, ClaimStores, StoreMissing
+from worker.jobs.claim_stores import FILES_AT_ONCE, ClaimStores
 from worker.jobs.delivery import Delivery
 from worker.jobs.memory_budget import MemoryBudget
 
@@ -184,9 +184,9 @@ class Claims:
         def unless_missing(claim: Claim | JobError) -> Value | JobError:
             try:
                 return claim if isinstance(claim, JobError) else ask(claim)
-            except StoreMissing:
-                raise
             except ClaimMissing as error:
+                if error.is_store_missing:
+                    raise
                 return error.detach_traceback()
 
         return list(self._files.map(unless_missing, claims))

@@ -34,11 +34,14 @@ def captures():
     """Yield (job, options) pairs that cover valid, clipped, batch, too short, noise-only and arrival-time input."""
     array = simulated(2, array=True)
     broken = np.tile(array.array(), 2)
-    broken[1, -1] = np.nan
+    broken[:, -1] = np.nan
+    one_broken = array.array().copy()
+    one_broken[1, -1] = np.nan
     halves = windows((0, array.length), (array.length, array.length))
     yield simulated(1), {}
     yield array, {"confidence": [0.5, 0.9], "session_id": "s"}
     yield replace(array, samples=array.array() * 1000), {"compact": True}
+    yield replace(array, samples=one_broken), {}
     yield replace(array, samples=broken, windows=halves), {}
     yield replace(array, samples=broken, windows=halves), {"continue_on_error": False}
     yield replace(array, samples=array.array()[:, :8]), {}
@@ -79,7 +82,7 @@ async def test_local_and_queued_jobs_give_identical_results_and_errors(shared_st
                 local = error.problem
             ended.append((queued.reason or queued.code) if isinstance(queued, Problem) else None)
             assert comparable(local.model_dump()) == comparable(queued.model_dump()), number
-    assert ended == [None] * 4 + ["non_finite_iq", "too_few_samples", *last]
+    assert ended == [None] * 5 + ["non_finite_iq", "too_few_samples", *last]
     dead = {f"{model.stem}-{number}" for number, end in enumerate(ended) if end not in {None, *QUIET_CHANNEL}}
     await jobs.locate(b"x", job_id=f"last-{model.stem}")
     await jobs.until(lambda: jobs.dead and jobs.dead[-1].headers["heimdall-job-id"].startswith("last-"))

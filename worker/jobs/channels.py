@@ -162,7 +162,7 @@ def _as_type(channel: _Channel, length: int, datatype: Datatype) -> NDArray[np.v
         return samples
     decoded = np.empty((1, length), np.complex64)
     decode_into(decoded, samples.tobytes(), channel.datatype, 1, [0])
-    return decoded[0].astype("<c8", copy=False).view((np.void, datatype.sample_bytes))
+    return np.frombuffer(decoded.astype("<c8", copy=False).data, np.dtype((np.void, datatype.sample_bytes)))
 
 
 def _channel_or_fault(file: bytes | JobError, url: str, declared: Datatype) -> _Channel | JobError:

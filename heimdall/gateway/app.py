@@ -14,6 +14,7 @@ from starlette.middleware.cors import CORSMiddleware
 from starlette.types import ASGIApp
 
 from heimdall.gateway import openapi
+from heimdall.gateway.listing import ListQuery
 from heimdall.gateway.metrics import CONTENT_TYPE, CountResponses
 from heimdall.gateway.problems import GatewayProblem, add_handlers
 from heimdall.gateway.service import Gateway
@@ -21,6 +22,7 @@ from heimdall.gateway.submission import TRACE_HEADERS
 from heimdall.gateway.swagger import add_swagger_ui
 from heimdall.gateway.tokens import Role
 from heimdall.support.http_server import Guard
+from heimdall.wire.context import CONTEXT_HEADER
 from heimdall.wire.job import JSON_CONTENT_TYPE, SessionId
 from heimdall.wire.time import format_datetime_ns
 
@@ -91,7 +93,14 @@ def make_app(gateway: Gateway) -> ASGIApp:
             served,
             allow_origins=options.origins,
             allow_methods=["GET", "POST"],
-            allow_headers=["Authorization", "Content-Type", "Idempotency-Key", "Last-Event-ID", *TRACE_HEADERS],
+            allow_headers=[
+                "Authorization",
+                "Content-Type",
+                "Idempotency-Key",
+                "Last-Event-ID",
+                CONTEXT_HEADER,
+                *TRACE_HEADERS,
+            ],
             expose_headers=["Retry-After"],
         )
         shared.allow_private_network = True  # Not an argument, which Starlette before 0.51 does not know.
@@ -159,6 +168,16 @@ def _add_jobs(app: FastAPI, gateway: Gateway) -> None:
 
 def _add_outcomes(app: FastAPI, gateway: Gateway) -> None:
     read = _router_for(gateway, Role.READ)
+
+    @read.get(
+        "/api/v1/results",
+        response_class=Response,
+        responses=openapi.list_answers(_EITHER, 400, 401, 403, 429, 503),
+        openapi_extra=openapi.SECURED,
+    )
+    async def results(request: Request, query: Annotated[ListQuery, Query()]) -> Response:
+        """List the latest results that the caller may see, newest first."""
+        return await gateway.results(request.state.caller, query)
 
     @read.get(
         "/api/v1/results/{job_id}",

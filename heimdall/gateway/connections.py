@@ -14,8 +14,8 @@ import logging
 import math
 import socket
 import sys
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -23,7 +23,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from heimdall.gateway.metrics import GatewayMetrics
-from heimdall.gateway.options import GatewayLimits
+from heimdall.gateway.options import HOLD_BACK, GatewayLimits
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.wire.job import PROBLEM_CONTENT_TYPE
 
@@ -276,6 +276,7 @@ class _Connection(HttpToolsProtocol):
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
+        self.scope[HOLD_BACK] = self._held_back  # type: ignore[typeddict-unknown-key]
         self._in_head = True
         self._await_request()
 
@@ -338,6 +339,22 @@ class _Connection(HttpToolsProtocol):
         if not self.transport.is_closing():
             self.all.count_cut(why)
             self.transport.abort()
+
+    @contextmanager
+    def _held_back(self) -> Iterator[None]:
+        """Do not count an upload as slow or idle while it is the gateway that makes it wait."""
+        cycle = self.cycle
+        if self.pipeline or self._refused or not cycle.more_body:  # Any running clock is not this upload's.
+            yield
+            return
+        self._stop_clock()
+        self.all.mark_busy(self)
+        try:
+            yield
+        finally:
+            if cycle.more_body and not self.transport.is_closing():
+                self._start_clock()
+                self.all.mark_idle(self, between=False)
 
     def _await_request(self) -> None:
         self._body = 0

@@ -11,12 +11,14 @@ from heimdall.files.reading import ReadOptions, Window
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.receivers.given import given_receivers
 from heimdall.text.quantities import parse_quantity
+from heimdall.wire.context import MAX_CONTEXT_BYTES
 from heimdall.wire.job import MAX_CONFIDENCES, ConfidenceLevel, Priority, SessionId
 from heimdall.wire.sigmf import MAX_CHANNELS
 from heimdall.wire.time import parse_datetime_ns
 from heimdall.wire.transmitter import Propagation, Transmitter
 from heimdall.wire.validation import explain
 
+MIN_TIMEOUT_S: Final = 1
 MAX_TIMEOUT_S: Final = 60.0
 _UNPACKED_BYTES: Final = 4 * MAX_BODY_BYTES
 """Maximum decompressed size of uploaded arrays. A limit is needed because zeros compress a thousandfold."""
@@ -43,10 +45,17 @@ class JobQuery(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     session_id: SessionId | None = Field(None, description="A label that groups the fixes of one transmitter.")
+    context: Annotated[str, Field(max_length=MAX_CONTEXT_BYTES)] | None = Field(
+        None,
+        description=(
+            "Your own fields, as a JSON object of at most 1 KiB. They come back as `context`. The HTTP header "
+            "`Heimdall-Context` does the same."
+        ),
+    )
     confidence: Annotated[list[ConfidenceLevel], Field(max_length=MAX_CONFIDENCES)] = Field(
         [], description="Confidence levels of the ellipses; default: 0.68 and 0.95."
     )
-    timeout_s: Annotated[float, Field(ge=1, le=MAX_TIMEOUT_S)] | None = Field(
+    timeout_s: Annotated[float, Field(ge=MIN_TIMEOUT_S, le=MAX_TIMEOUT_S)] | None = Field(
         None, description="Seconds to wait for the reply. Default: the gateway's --timeout."
     )
     expire: bool = Field(

@@ -127,15 +127,18 @@ def problem_members(error: JobError, job: JobIdentity, sample: int | None = None
     """Build the problem details document for a job that failed as a whole."""
     problem = error.problem(job.job_id)
     problem |= {"session_id": job.session_id, "publisher": job.publisher, "input_digest": job.input_digest}
+    if job.context is not None:
+        problem["context"] = job.context
     return problem if sample is None else problem | {"sample": sample}
 
 
 def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
-    spec = job.spec
-    return {
+    spec, arrivals = job.spec, job.spec.recording.arrivals
+    about: Members = {
         "job_id": spec.job_id,
         "session_id": spec.session_id,
-        "capture_time": spec.capture_time,
+        # Timestamps may count in another time scale than UTC. That suits a track, but gives no reliable age.
+        "capture_time": spec.capture_time or (arrivals.date if arrivals else None),
         "timestamp": timestamp,
         "age_ms": age_ms,
         "model": job.model,
@@ -144,6 +147,9 @@ def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
         "input_digest": spec.input_digest,
         "publisher": spec.publisher,
     }
+    if spec.headers.context is not None:
+        about["context"] = spec.headers.context
+    return about
 
 
 def _write_samples(job: LocatedJob, answers: Sequence[Members], deferred: _Deferred, *, stale: bool) -> None:
@@ -185,6 +191,9 @@ def _fix(
         "cache_hit": output.cache_hit,
     }
     members.update(assessment.members)
+    if job.recording.absent:
+        absent = [{"id": receiver_id, "reason": reason} for receiver_id, reason in job.recording.absent]
+        members["receivers_ignored"] = [*members["receivers_ignored"], *absent]
     attach_warnings(members, assessment.warnings, with_flags=False)
     if job.headers.warnings:
         attach_warnings(members, {WarningCode.HEADER_IGNORED: "; ".join(job.headers.warnings)})

@@ -17,9 +17,9 @@ import pamqp.encode
 from heimdall.support.job_errors import TooLarge
 from heimdall.wire import events
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
+from heimdall.wire.context import CONTEXT_HEADER, MAX_CONTEXT_BYTES
 from heimdall.wire.job import JOB_HEADERS, MAX_SESSION_ID, MAX_SIGMF_HEADER_BYTES
 from heimdall.wire.problems import Disposition, ErrorCode, ProblemError, error_row
-from heimdall.wire.result import JobFields
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.publishing import Publication
 from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY, TOO_LARGE_ROUTING_KEY
@@ -38,8 +38,6 @@ MAX_BATCH_JOB_IDS: Final = 32
 An ID has up to 128 characters, and the broker closes the connection if the headers exceed 128 KiB.
 """
 _LIBRARIES: Final = ("heimdall-worker", "onnxruntime", "numpy")
-_JOB_FIELDS: Final = tuple(JobFields.model_fields)
-"""Names of the JSON fields that describe a whole job, and are copied into the event for each of its batch items."""
 # Headers that are dropped in this order if a dead letter's headers do not fit into one frame.
 _SHED: Final = (
     "heimdall-reason",
@@ -49,7 +47,11 @@ _SHED: Final = (
     "heimdall-publisher",
 )
 _MAX_VALUE_BYTES: Final = 4 * MAX_SESSION_ID
-_MAX_BYTES: Final = {"sigmf": MAX_SIGMF_HEADER_BYTES, "claim": MAX_CLAIM_HEADER_BYTES}
+_MAX_BYTES: Final = {
+    "sigmf": MAX_SIGMF_HEADER_BYTES,
+    "claim": MAX_CLAIM_HEADER_BYTES,
+    CONTEXT_HEADER: MAX_CONTEXT_BYTES,
+}
 _MAX_REASON: Final = 1000
 _MAX_ENCODING: Final = 40
 """Maximum length of a dead letter's `content_encoding`, in characters.
@@ -62,7 +64,7 @@ def is_dead(answer: Answer) -> bool:
     """Return whether the job must be sent to the dead-letter queue."""
     code = answer.outcome.error
     row = None if code is None else error_row(code, answer.outcome.reason)  # A stored code may be another release's.
-    return row is not None and row.disposition is Disposition.DEAD and _should_publish(answer)
+    return row is not None and row.disposition is Disposition.DEAD and is_news(answer)
 
 
 def reply(answer: Answer) -> Publication | None:
@@ -87,7 +89,7 @@ def event_publications(answer: Answer) -> list[Publication]:
     """Build the event messages that announce a job's outcome."""
     # A message without an id is not a job. If a binding routed events to the job queue, they would cause further
     # events.
-    if answer.delivery.job_id is None or not _should_publish(answer):
+    if answer.delivery.job_id is None or not is_news(answer):
         return []
     return [
         Publication(events.EXCHANGE, key, body, "application/json", persistent=True)
@@ -98,18 +100,11 @@ def event_publications(answer: Answer) -> list[Publication]:
 def event_bodies(outcome: Outcome) -> Iterator[tuple[str, bytes]]:
     """Yield an event's routing key and body for each batch item in a job's result or error."""
     timestamp = format_datetime_ns(time.time_ns())
-    if not outcome.batch:
+    if outcome.batch:
+        yield from events.events_of_batch(orjson.loads(outcome.body), timestamp)
+    else:
         key = events.FAILED if outcome.error else events.COMPLETE
-        yield key, _event(key, timestamp, orjson.Fragment(outcome.body))
-        return
-    document = orjson.loads(outcome.body)
-    shared = {name: document.get(name) for name in _JOB_FIELDS}
-    for prediction in document["predictions"]:
-        if "code" in prediction:
-            origin = {name: shared[name] for name in ("session_id", "publisher")}
-            yield events.FAILED, _event(events.FAILED, timestamp, prediction | origin)
-        else:
-            yield events.COMPLETE, _event(events.COMPLETE, timestamp, shared | prediction)
+        yield key, events.event_body(key, timestamp, orjson.Fragment(outcome.body))
 
 
 def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Publication:
@@ -179,17 +174,13 @@ def _version(name: str) -> str:
         return "unknown"
 
 
-def _should_publish(answer: Answer) -> bool:
-    """Return whether to publish a finished job's events and, if it needs one, its dead letter.
+def is_news(answer: Answer) -> bool:
+    """Return whether to announce a finished job: by its events, in the index, and by a dead letter if it needs one.
 
-    They are always published for a newly computed job. If the job's result or error was already in Redis, they are
-    published only for a redelivered message, because the first attempt may have been interrupted.
+    A newly computed job is always announced. If the job's result or error was already in Redis, it is announced only
+    for a redelivered message, because the first attempt may have been interrupted.
     """
     return answer.outcome.fresh or answer.delivery.message.redelivered
-
-
-def _event(key: str, timestamp: str, data: Any) -> bytes:
-    return orjson.dumps({"event": key, "timestamp": timestamp, "data": data})
 
 
 def _headers_for_replay(raw: Mapping[str, Any]) -> dict[str, Any]:

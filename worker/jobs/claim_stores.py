@@ -36,6 +36,7 @@ _NOT_THERE: Final = frozenset({"NoSuchKey", "NoSuchBucket", "AccessDenied", "403
 
 S3 returns 403 for a missing key if the user lacks permission to list the bucket.
 """
+_MISSING: Final = "does not exist, or this worker lacks the permission to read it"
 _SOURCE: Final = re.compile(r"s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](?:/[^\x00-\x1f\x7f]*)?|file:///[^\x00-\x1f\x7f]+")
 USER: Final = "{user}"
 """Placeholder in an allow-list entry that is replaced by the publisher's broker-validated user name."""
@@ -78,7 +79,11 @@ class FileStore:
         path = plain_url(url).removeprefix(FILE)
         folder = max((allowed for allowed in self._folders if path.startswith(allowed)), key=len)
         try:
-            descriptor = _open_below(folder, path.removeprefix(folder).split("/"))
+            root = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        except OSError as error:
+            raise _file_error(url, error, is_root=True) from None
+        try:
+            descriptor = _open_below(root, path.removeprefix(folder).split("/"))
         except OSError as error:
             raise _file_error(url, error) from None
         try:
@@ -90,9 +95,9 @@ class FileStore:
             os.close(descriptor)
 
 
-def _open_below(folder: str, parts: Sequence[str]) -> int:
-    """Open a file inside `folder` one path component at a time, rejecting symbolic links that could escape it."""
-    at = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+def _open_below(folder: int, parts: Sequence[str]) -> int:
+    """Open a file inside an open folder, and close that. Symbolic links are rejected, as they could lead out of it."""
+    at = folder
     for index, part in enumerate(parts):
         # A pipe without a writer would block the open for ever.
         kind = os.O_DIRECTORY if index + 1 < len(parts) else os.O_NONBLOCK
@@ -112,11 +117,11 @@ def _chunks(url: str, descriptor: int) -> Chunks:
         raise _file_error(url, error) from None
 
 
-def _file_error(url: str, error: OSError) -> Exception:
+def _file_error(url: str, error: OSError, *, is_root: bool = False) -> Exception:
     if error.errno in (errno.ELOOP, errno.ENOTDIR):
         return ClaimRefused(f"{url} has a symbolic link in its path, or a file in place of a folder")
     if error.errno in (errno.ENOENT, errno.EACCES, errno.EPERM, errno.ENAMETOOLONG):
-        return ClaimMissing(f"{url} does not exist, or this worker lacks the permission to read it")
+        return ClaimMissing(f"{url} {_MISSING}", is_store_missing=is_root)
     return ClaimUnavailable(f"{url}: {error.strerror}")
 
 
@@ -177,7 +182,7 @@ def _s3_error(url: str, error: Exception) -> Exception:
     response = getattr(error, "response", None)
     code = str(response["Error"].get("Code", "")) if isinstance(response, dict) and "Error" in response else ""
     if code in _NOT_THERE:
-        return ClaimMissing(f"{url} does not exist, or this worker lacks the permission to read it ({code})")
+        return ClaimMissing(f"{url} {_MISSING} ({code})", is_store_missing=code == "NoSuchBucket")
     return ClaimUnavailable(f"{url}: the store failed: {type(error).__name__} {error}"[:500])
 
 

@@ -146,6 +146,7 @@ def main() -> None:
         parser.error(f"{error.filename}: {error.strerror}")
     except subprocess.CalledProcessError as error:
         parser.error(f"rabbitmqctl cannot list the users: {error.stderr}")
+    (given.folder / ".gitignore").write_text("*\n", "utf-8")  # The folder often lies in a checkout.
     for name, text in files.items():
         (given.folder / name).write_text(text, "utf-8")
         print(given.folder / name)

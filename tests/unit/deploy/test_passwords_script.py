@@ -47,6 +47,13 @@ def test_new_site_has_no_published_password(tmp_path):
     assert not any(name.startswith("REDIS") for name in made)
 
 
+def test_git_does_not_take_the_passwords(tmp_path):
+    """The manual's command writes them into the checkout."""
+    subprocess.run(["git", "init", "-q", tmp_path], check=True)
+    assert script(tmp_path / "site").returncode == 0
+    assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b""
+
+
 def test_upgrade_keeps_own_passwords_and_users_of_redis():
     """Only published passwords are replaced, and the permissions are the new release's."""
     current = "user worker on >mine +get\nuser client off >theirs >client +get\nuser operator on >operator\n"

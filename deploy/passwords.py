@@ -13,9 +13,9 @@ import os
 import re
 import secrets
 import subprocess
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 SHIPPED: Final = Path(__file__).parent
 _SALT_BYTES: Final = 4
@@ -24,6 +24,11 @@ _PASSWORD_BYTES: Final = 24
 _ACL_USER: Final = re.compile(r"^user (\S+) .*$", re.MULTILINE)
 _WITHOUT_PASSWORD: Final = frozenset({"default", "health"})
 """Redis users that stay as shipped: the first is disabled, and the second may only ping."""
+_PRINT_USERS: Final = 'io:format("~s~n", [rabbit_json:encode(rabbit_definitions:list_users())]).'
+"""The users' part of `export_definitions`, which RabbitMQ 3.10 cannot write once it remembers an imported file."""
+
+Logins = Mapping[str, Mapping[str, Any]]
+"""The fields of definitions.json that hold a password, by the user's name."""
 
 
 class Passwords:
@@ -42,7 +47,7 @@ class Passwords:
         return self.variables.setdefault(f"{server}_{user}_PASSWORD".upper(), self._generate(user))
 
 
-def site_files(passwords: Passwords, kept_users: Collection[str], acl: str) -> dict[str, str]:
+def site_files(passwords: Passwords, kept_users: Logins, acl: str) -> dict[str, str]:
     """Return the content of each file by its name.
 
     Args:
@@ -58,14 +63,12 @@ def site_files(passwords: Passwords, kept_users: Collection[str], acl: str) -> d
     return files | {"passwords.env": "".join(f"{name}={value}\n" for name, value in passwords.variables.items())}
 
 
-def _definitions(passwords: Passwords, kept_users: Collection[str]) -> str:
-    """Leave the kept users out, so that no import changes their passwords. Their permissions are still updated."""
+def _definitions(passwords: Passwords, kept_users: Logins) -> str:
+    """Return all users, so that the file can also set up an empty broker."""
     definitions = json.loads((SHIPPED / "rabbitmq/definitions.json").read_bytes())
-    definitions["users"] = [
-        user | {"password_hash": _salted_hash(passwords.new("rabbitmq", user["name"]))}
-        for user in definitions["users"]
-        if user["name"] not in kept_users
-    ]
+    for user in definitions["users"]:
+        name = user["name"]
+        user.update(kept_users.get(name) or {"password_hash": _salted_hash(passwords.new("rabbitmq", name))})
     return json.dumps(definitions, indent=2) + "\n"
 
 
@@ -74,12 +77,15 @@ def _salted_hash(password: str) -> str:
     return base64.b64encode(salt + hashlib.sha256(salt + password.encode()).digest()).decode()
 
 
-def _users_with_own_passwords() -> list[str]:
+def _users_with_own_passwords() -> Logins:
     """Return the broker's users that the published password, which is a user's name, does not let in."""
-    listed = _rabbitmqctl("list_users", "--formatter", "json")
+    listed = _rabbitmqctl("eval", _PRINT_USERS)
     listed.check_returncode()
-    names = [row["user"] for row in json.loads(listed.stdout)]
-    return [name for name in names if _rabbitmqctl("authenticate_user", name, name).returncode == os.EX_DATAERR]
+    return {
+        user["name"]: {field: user[field] for field in ("password_hash", "hashing_algorithm")}
+        for user in json.loads(listed.stdout.splitlines()[0])
+        if _rabbitmqctl("authenticate_user", user["name"], user["name"]).returncode == os.EX_DATAERR
+    }
 
 
 def _rabbitmqctl(*words: str) -> subprocess.CompletedProcess[str]:
@@ -139,7 +145,7 @@ def main() -> None:
     )
     given = parser.parse_args()
     try:
-        kept_users = _users_with_own_passwords() if given.keep_rabbitmq else []
+        kept_users = _users_with_own_passwords() if given.keep_rabbitmq else {}
         files = site_files(Passwords(), kept_users, given.keep_redis.read_text("utf-8-sig") if given.keep_redis else "")
         given.folder.mkdir(mode=0o700)
     except OSError as error:

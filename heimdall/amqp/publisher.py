@@ -6,7 +6,6 @@ is full, reconnects if necessary, and republishes the job under the same id. A d
 
 import asyncio
 import logging
-import math
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -80,9 +79,13 @@ class Sender:
         if self._failure is not None:
             raise self._failure
 
-    def require_routed(self) -> None:
-        """Raise CaptureError if a confirmed job was seen to reach no job queue."""
-        if math.isfinite(self._connection.routing_check.unserved_at):
+    async def require_routed(self) -> None:
+        """Raise CaptureError if the jobs are seen to reach no job queue. Also raises the same errors as `submit`."""
+        check = self._connection.routing_check
+        if not check.is_suspect:
+            return
+        await self.drain()
+        if await check.is_proven_unserved(await self._connection.linked()):
             raise CaptureError(
                 f"no worker serves the routing key {self._connection.routing_key}, so the jobs are in {UNROUTED} and "
                 "get no outcome: correct the key, or start a worker with it. `heimdall dead replay` sends them again"

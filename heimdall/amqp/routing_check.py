@@ -9,11 +9,15 @@ import asyncio
 import logging
 import math
 import time
+from typing import Final
 
 from heimdall.amqp.channel import JobChannel
 from heimdall.wire.job import UNROUTED
 
 logger = logging.getLogger(__name__)
+
+_STILL_S: Final = 1.0
+"""How long the queue must keep its length. Slower publishers are unlikely to hit the moment of the first job."""
 
 
 class RoutingCheck:
@@ -21,8 +25,10 @@ class RoutingCheck:
 
     def __init__(self, routing_key: str) -> None:
         self._routing_key = routing_key
-        self._published = 0
+        self._published = self._confirmed = 0
         self._length_before: int | None = None
+        self._suspect_since: int | None = None
+        """The queue's length before a job that seemed to go there, until `is_proven_unserved` has looked again."""
         self._reading = asyncio.Lock()
         self.unserved_at = -math.inf
         """The monotonic time at which the checked job was found in no job queue. A worker may have started since."""
@@ -36,15 +42,33 @@ class RoutingCheck:
 
     async def after_confirm(self, link: JobChannel) -> None:
         """Call this after each confirmed job."""
+        self._confirmed += 1
         before, self._length_before = self._length_before, None
         if before is None:
             return
         after = await link.queue_length(UNROUTED)
         if after is not None and 0 < after - before <= self._published:  # More would be another publisher's jobs.
-            self.unserved_at = time.monotonic()
+            self.unserved_at, self._suspect_since = time.monotonic(), before
             logger.warning(
                 "no worker seems to serve the routing key %r, so jobs go to the queue %s and get no outcome: set the "
                 "routing key to the value of the workers' HEIMDALL_ROUTING_KEY",
                 self._routing_key,
                 UNROUTED,
             )
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether the checked job seemed to reach no job queue, and that has not been examined yet."""
+        return self._suspect_since is not None
+
+    async def is_proven_unserved(self, link: JobChannel) -> bool:
+        """Return whether the queue has grown by this client's jobs, and not by another publisher's.
+
+        Call this once all jobs are confirmed. The queue must then hold them all, and stop growing.
+        """
+        before, self._suspect_since = self._suspect_since, None
+        length = await link.queue_length(UNROUTED)
+        if before is None or length is None or length - before < self._confirmed:
+            return False
+        await asyncio.sleep(_STILL_S)
+        return await link.queue_length(UNROUTED) == length

@@ -18,11 +18,13 @@ def loss_by_replacing(file: Path, table: str, *, is_input: bool) -> str | None:
     """
     try:
         lines = list(lines_of(read_text(file, str(file))))
-        if len(lines) <= 1 and file.suffix == ".csv":  # It has no rows.
+        if not any(line.strip() for line in lines):
             return None
         header = Header.find(lines, str(file), RECEIVER_COLUMNS, ["name"])
     except CaptureError:
         return "a file that is no CSV table of receivers"
+    if any(line.strip() for line in lines[: header.line - 1]):
+        return "the lines above its header"
     unread = [cell for cell, field in zip(header.written, header.fields, strict=False) if cell and field is None]
     if unread := unread + [cell for cell in header.written[len(header.fields) :] if cell]:
         return f"the columns {abridged(unread)}"

@@ -15,6 +15,6 @@ def site_folder():
     folder = Path(tempfile.mkdtemp(prefix="heimdall-site-"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     shutil.copytree(SHIPPED / "redis", folder, dirs_exist_ok=True)
-    for name, text in site_files(Passwords(lambda user: user), (), "").items():
+    for name, text in site_files(Passwords(lambda user: user), {}, "").items():
         (folder / name).write_text(text, "utf-8")
     return folder

@@ -3,6 +3,7 @@
 import logging
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
@@ -12,6 +13,7 @@ from heimdall.commands.common.messages import begins_a_file
 from heimdall.errors import CaptureError
 from heimdall.exports.export import DEFAULT_STALE_S, ExportOptions
 from heimdall.files.overwriting import refuse_overwriting
+from heimdall.files.sidecars import is_file
 from heimdall.receivers.listed import frame_of
 from heimdall.steps.write import EXPORTS, Writing
 from heimdall.text.quantities import MAY_BE_METRES, parse_mark
@@ -21,6 +23,9 @@ logger = logging.getLogger(__name__)
 
 _PLAIN_MARK: Final = re.compile(f".+={MAY_BE_METRES.pattern}")
 """Matches a `--mark` value whose coordinates could be metres in a local frame, rather than degrees."""
+_OWN_TITLE: Final = b"<title>Heimdall"
+_HEAD_BYTES: Final = 4096
+"""The maps of all releases have their title within so many bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,3 +121,17 @@ class OutputOptions:
         if not self.map_file.parent.is_dir():
             raise CaptureError(f"--map {self.map_file}: there is no folder {self.map_file.parent}")
         refuse_overwriting(self.map_file, [arrivals] if arrivals else files, "--map")
+        if _is_foreign_page(self.map_file):
+            raise CaptureError(
+                f"--map {self.map_file}: this would overwrite a page that is no map: choose another name"
+            )
+
+
+def _is_foreign_page(file: Path) -> bool:
+    """Return whether a file holds anything but an earlier map."""
+    if not is_file(file):
+        return False
+    with suppress(OSError), file.open("rb") as page:  # Writing it reports that.
+        head = page.read(_HEAD_BYTES)
+        return bool(head) and _OWN_TITLE not in head
+    return False

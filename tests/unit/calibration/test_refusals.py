@@ -157,7 +157,9 @@ def test_existing_table_is_kept_if_a_recording_is_unreadable():
     [
         ("rx.csv", "{table}off,50.2,8.7,0\n", "the rows of off"),
         ("rx.csv", "name,lat,lon,alt,note\n{rows}", "the columns note"),
+        ("rx.csv", "# surveyed in 2026\n{table}", "the lines above its header"),
         ("notes.txt", "mine", "no CSV table of receivers"),
+        ("notes.csv", "mine", "no CSV table of receivers"),
     ],
 )
 def test_output_never_replaces_what_it_lacks(out, text, loss):

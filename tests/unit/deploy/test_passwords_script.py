@@ -58,7 +58,7 @@ def test_upgrade_keeps_own_passwords_and_users_of_redis():
     """Only published passwords are replaced, and the permissions are the new release's."""
     current = "user worker on >mine +get\nuser client off >theirs >client +get\nuser operator on >operator\n"
     passwords = Passwords()
-    acl = site_files(passwords, (), f"{current}user replica on >x\nuser ours on >secret +get\n")["users.acl"]
+    acl = site_files(passwords, {}, f"{current}user replica on >x\nuser ours on >secret +get\n")["users.acl"]
     assert "\nuser worker on >mine resetchannels -@all +ping " in acl
     assert "\nuser client off >theirs resetchannels " in acl
     assert acl.endswith("\nuser ours on >secret +get\n")
@@ -106,3 +106,5 @@ def test_changed_password_outlasts_an_upgrade_and_a_restart(tmp_path):
         assert logs_in("operator", "a-new-secret")
         assert logs_in("worker", made["RABBITMQ_WORKER_PASSWORD"])
         assert not logs_in("worker", "worker")
+        written = json.loads(installed.read_bytes())  # An empty broker would refuse the permissions of a missing user.
+        assert [user["name"] for user in written["users"]] == [user["name"] for user in DEFINITIONS["users"]]

@@ -11,7 +11,9 @@ from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pytest
+from typer.testing import CliRunner
 
+from heimdall.cli import app
 from heimdall.support.whole_files import write_whole
 from tests.support import wandering
 from tests.support.stamps import RECEIVERS, stamps, table, uplinks
@@ -79,8 +81,8 @@ def test_failed_write_keeps_the_existing_output_file(line):
     """The old file survives a full disk, which is simulated with a file size limit."""
     Path("same.csv").write_text(table(stamps(10**18 + index * 1_000_000_007) for index in range(9)))
     kept = Path(line.split()[-1])
-    kept.write_text("earlier")
-    before = set(Path().iterdir())
+    subprocess.run([*HEIMDALL, *line.split()], check=True, capture_output=True)
+    earlier, before = kept.read_text(), set(Path().iterdir())
     ran = subprocess.run(
         [sys.executable, "-B", *HEIMDALL[1:], *line.split()],
         preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (200, 200)),
@@ -89,7 +91,7 @@ def test_failed_write_keeps_the_existing_output_file(line):
         check=False,
     )
     assert (ran.returncode, f"{kept}: File too large" in ran.stderr) == (2, True), ran.stderr
-    assert (kept.read_text(), set(Path().iterdir())) == ("earlier", before)
+    assert (kept.read_text(), set(Path().iterdir())) == (earlier, before)
 
 
 def test_replacing_a_file_preserves_symlinks_and_permissions():
@@ -119,3 +121,11 @@ def test_watched_recording_is_journalled_only_after_its_fix_is_written():
         process.terminate()
         assert process.wait(60) == 0
     assert Path("journal").read_text().count("located-") == 1
+
+
+def test_map_replaces_an_earlier_map_but_no_other_page():
+    """The name may be that of the user's own site."""
+    command = [*STAMPS.split(), "stamps.csv", "--map", "index.html"]
+    assert [CliRunner().invoke(app, command).exit_code for _ in range(2)] == [0, 0]
+    Path("index.html").write_text("<title>My club</title>")
+    assert (CliRunner().invoke(app, command).exit_code, Path("index.html").read_text()) == (2, "<title>My club</title>")

@@ -42,6 +42,10 @@ _STEP_TIMEOUT_S: Final = 15.0
 _QUIET_S: Final = 2.0
 """Time to wait for an expected dead letter before assuming that another reader holds it."""
 _LOOK_AGAIN_S: Final = 0.02
+_COUNTING_S: Final = 0.25
+"""If a quorum queue takes longer to count its messages, RabbitMQ answers 0."""
+_BUSY_S: Final = 5.0
+"""How long to ask such a queue again. On a slow link, an empty queue looks the same."""
 _LOST: Final = "the connection was lost; the dead letters that were not yet handled are still in their queue"
 
 
@@ -266,11 +270,13 @@ async def _count(connection: AbstractConnection, name: str, at_least: int) -> in
 
     Closing a channel is not enough: RabbitMQ 4.3 may take another second to requeue thousands of letters.
     """
-    deadline = time.monotonic() + _QUIET_S  # Other readers may have taken some.
+    began = time.monotonic()
     async with connection.channel(publisher_confirms=False) as channel:
         while True:
+            asked = time.monotonic()
             queue = await channel.declare_queue(name, passive=True, timeout=_STEP_TIMEOUT_S)
-            count = queue.declaration_result.message_count or 0
-            if count >= at_least or time.monotonic() > deadline:
+            count, now = queue.declaration_result.message_count or 0, time.monotonic()
+            is_busy = not count and now - asked >= _COUNTING_S and now - began < _BUSY_S
+            if not is_busy and (count >= at_least or now - began > _QUIET_S):  # Other readers may have taken some.
                 return count
             await asyncio.sleep(_LOOK_AGAIN_S)

@@ -383,8 +383,7 @@ def solver(
 ) -> None:
     """Write a variant of the built-in model. Omitted signal options are estimated for each job."""
     with _errors():
-        if file.exists() and not force:
-            raise NoSuchModel(f"{file} already exists: give --force to replace it")
+        o.check_output(file, o.FileKind.MODEL, force=force)
         variant.write(file)
     stdout(soft_wrap=True).print(f"written: {file}")
 

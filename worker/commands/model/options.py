@@ -95,7 +95,7 @@ def check_output(output: Path, kind: FileKind, *, force: bool) -> None:
         return
     from heimdall.files.overwriting import refuse_overwriting  # noqa: PLC0415 - the file readers import slowly
 
-    refuse_overwriting(output, (), "--output", own_suffix=".npz")
+    refuse_overwriting(output, (), "the output", own_suffix=".npz")
     if not kind.fits(output):
         written = kind.name.lower().replace("_", " ")
         raise NoSuchModel(f"{output}: this would overwrite a file that is no {written}: choose another name")

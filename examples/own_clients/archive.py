@@ -35,7 +35,7 @@ def archive() -> None:
         with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as database:
             database.execute(CREATE)
             for delivery, _, body in channel.consume(QUEUE):
-                fix = json.loads(body)["data"]
+                fix = json.loads(body.replace(rb"\u0000", rb"\ufffd"))["data"]  # PostgreSQL's text has no NUL.
                 key = fix["job_id"], fix.get("sample", 0), fix["timestamp"]
                 position = fix["position"]["latitude"], fix["position"]["longitude"]
                 database.execute(INSERT, (*key, fix["session_id"], *position, Json(fix)))

@@ -32,6 +32,7 @@ class Delivery:
         frequency_hz: the centre frequency, or None if the file does not give it.
         width_hz: the sample rate.
         task: the task folder that holds the file, if any. Its files are grouped only with each other.
+        written_ns: when the file was last written, if it has no start time. This tells a reused name from the old file.
     """
 
     path: Path
@@ -41,6 +42,7 @@ class Delivery:
     frequency_hz: float | None
     width_hz: float
     task: Path | None = None
+    written_ns: int | None = None
 
     @property
     def duration_ns(self) -> int:
@@ -129,8 +131,9 @@ class Grouper:
 
     def add(self, file: Delivery, now_s: float) -> bool:
         """Add a file to its group, replacing any earlier version of it. Return False if that group is closed."""
-        near = dict.fromkeys(group for minute in file.minutes for group in self._by_minute.get(minute, ()))
-        fitting = [(fit, group) for group in near if (fit := group.fit(file))]
+        if file.written_ns is not None:
+            self._forget_earlier_use(file)
+        fitting = [(fit, group) for group in self._near(file) if (fit := group.fit(file))]
         group = max(fitting, key=lambda found: found[0])[1] if fitting else Group()
         if group.is_closed:
             return False
@@ -144,6 +147,8 @@ class Grouper:
     def close(self, files: Iterable[Delivery]) -> None:
         """Register a group of files that was already processed before the program restarted."""
         group = Group({file.path: file for file in files})
+        if not group.is_enough and group.longest.written_ns is not None:
+            return  # The rest of a task that has been overwritten. It must not join the new files.
         self._index(group)
         self._remember(group)
 
@@ -166,6 +171,16 @@ class Grouper:
         self._waiting = [group for group in self._waiting if group.changed_s is not None]
         return sorted(due, key=lambda group: group.longest.start_ns)
 
+    def _near(self, file: Delivery) -> list[Group]:
+        return list(dict.fromkeys(group for minute in file.minutes for group in self._by_minute.get(minute, ())))
+
+    def _forget_earlier_use(self, file: Delivery) -> None:
+        """Begin a task anew if one of its used files has been written again. Without times, all would fit together."""
+        used = [group for group in self._near(file) if group in self._handed_out]
+        if any(file.path in group.files and group.is_closed for group in used):
+            for group in used:
+                self._forget(group)
+
     def _index(self, group: Group) -> None:
         group.minutes.update(group.longest.minutes)
         for minute in group.minutes:
@@ -174,9 +189,11 @@ class Grouper:
     def _remember(self, group: Group) -> None:
         self._handed_out[group] = None
         if len(self._handed_out) > _REMEMBERED:
-            oldest = next(iter(self._handed_out))
-            del self._handed_out[oldest]
-            for minute in oldest.minutes:
-                del self._by_minute[minute][oldest]
-                if not self._by_minute[minute]:
-                    del self._by_minute[minute]
+            self._forget(next(iter(self._handed_out)))
+
+    def _forget(self, group: Group) -> None:
+        del self._handed_out[group]
+        for minute in group.minutes:
+            del self._by_minute[minute][group]
+            if not self._by_minute[minute]:
+                del self._by_minute[minute]

@@ -122,8 +122,9 @@ class SceneWatcher:
         first = captures[0]
         times = [(capture.start_ns, capture.duration_s) for capture in captures if capture.start_ns is not None]
         task = path.parent if path.parent in self._tasks else None
+        written_ns = None
         if task and not times:
-            times = [(0, first.duration_s)]
+            times, written_ns = [(0, first.duration_s)], _written_ns(path)
         if not times:
             raise CaptureError(
                 f"{first.title}: the file has no start time, so it cannot be matched with the other receivers' files: "
@@ -150,6 +151,7 @@ class SceneWatcher:
             frequency_hz=first.center_frequency,
             width_hz=first.sample_rate,
             task=task,
+            written_ns=written_ns,
         )
 
     def _named(self, path: Path) -> Receiver | None:
@@ -242,16 +244,21 @@ def _is_description(path: Path) -> bool:
 
 def _starting_together(files: Sequence[Sequence[StoredCapture]]) -> list[list[StoredCapture]]:
     """Give the files of a task one start time: the second in which the first of them was written."""
-    try:
-        written_s = min(int(captures[0].files[0].stat().st_mtime) for captures in files)
-    except OSError as error:
-        raise CaptureError(f"{error.filename}: {error.strerror}") from None
+    written_s = min(_written_ns(captures[0].files[0]) for captures in files) // NANOSECONDS
     return [[replace(capture, start_ns=written_s * NANOSECONDS) for capture in captures] for captures in files]
 
 
+def _written_ns(file: Path) -> int:
+    try:
+        return file.stat().st_mtime_ns
+    except OSError as error:
+        raise CaptureError(f"{file}: {error.strerror}") from None
+
+
 def _key(file: Delivery) -> str:
-    """Return a file's journal key, which stays the same if the file grows."""
-    text = f"{file.path.resolve()} {file.frequency_hz} {round(file.start_ns / NANOSECONDS, 1)}"
+    """Return a file's journal key, which stays the same if a file with a start time grows."""
+    when = round(file.start_ns / NANOSECONDS, 1) if file.written_ns is None else file.written_ns
+    text = f"{file.path.resolve()} {file.frequency_hz} {when}"
     return f"file-{hashlib.sha256(text.encode(errors='surrogateescape')).hexdigest()[:_DIGITS]}"
 
 

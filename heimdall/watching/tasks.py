@@ -1,20 +1,19 @@
 """Watch task folders: the subfolders of a watched folder, each with the files of one simultaneous recording.
 
-A pipeline may leave thousands of them behind. Once all files of one are complete, it costs only a `stat` of the folder,
-which shows whether a file has been added.
+A pipeline may leave thousands of them behind. Once all files of one are complete, it costs only a `stat` of each, which
+shows whether the folder is being used again.
 """
 
-import time
+import os
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from heimdall.files.folders import WatchedFolder
 from heimdall.files.sources import Source
 
-_TIME_STEP_S: Final = 2.0
-"""The coarsest step of a folder's modification time, that of FAT. Until it has passed, a change may not show."""
+_State = frozenset[tuple[str, int, int]]
+"""The name, size and modification time of each file in a folder."""
 
 
 @dataclass(slots=True)
@@ -22,14 +21,11 @@ class _Task:
     """One task's folder.
 
     Attributes:
-        modified_ns, seen_s: the folder's modification time, and when that was first seen.
-        is_done: whether the folder need not be read until that time changes.
+        done: its state when nothing in it was pending. It need not be read until that changes.
     """
 
     folder: WatchedFolder
-    modified_ns: int | None = None
-    seen_s: float = 0.0
-    is_done: bool = False
+    done: _State | None = None
 
 
 class TaskFolders:
@@ -53,15 +49,17 @@ class TaskFolders:
 
 
 def _look(path: Path, task: _Task) -> dict[Path, list[Source]]:
-    now = time.monotonic()
-    try:
-        modified_ns = path.stat().st_mtime_ns
-    except OSError:  # It has just been removed.
-        return {}
-    if modified_ns != task.modified_ns:
-        task.modified_ns, task.seen_s = modified_ns, now
-    elif task.is_done:
+    state = _state(path)
+    if state is not None and state == task.done:
         return {}
     complete = task.folder.look()
-    task.is_done = not task.folder.is_pending and now - task.seen_s >= _TIME_STEP_S
+    task.done = None if task.folder.is_pending else state
     return complete
+
+
+def _state(folder: Path) -> _State | None:
+    try:
+        with os.scandir(folder) as entries:
+            return frozenset((entry.name, entry.stat().st_size, entry.stat().st_mtime_ns) for entry in entries)
+    except OSError:  # Something has just been removed.
+        return None

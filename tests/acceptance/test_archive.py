@@ -79,3 +79,5 @@ async def test_every_fix_is_kept_once_across_restarts(registry_file: Path, tmp_p
             await locate("last")
             await until(lambda: ("last", 0) in kept())
         assert kept() == [("first", 0), ("unattended", 0), ("unattended", 1), ("last", 0)]
+        tasks = database.execute("SELECT result -> 'context' ->> 'task' FROM fixes WHERE job_id = 'first'")
+        assert tasks.fetchall() == [("\N{REPLACEMENT CHARACTER}",)]

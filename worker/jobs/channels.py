@@ -35,6 +35,8 @@ _COMMON: Final = Datatype.parse("cf32_le")
 """The datatype to which files of different types are converted. Models compute in it anyway."""
 _FRAGMENT_SHARE: Final = 0.25
 """A file below this share of the median length is a fragment: cutting all others to it would cost more than it adds."""
+_LARGEST_SAMPLE: Final = 1e15
+"""Unscaled 32-bit codes are far smaller. Text that is read as floats is larger, and its power overflows float32."""
 _RECEIVERS: Final = "heimdall:receivers"
 _COMPLEX: Final = {4: "cf32", 8: "cf64"}
 """SigMF complex float datatypes, keyed by the size in bytes of one I or Q component."""
@@ -182,6 +184,10 @@ def _channel(dataset: bytes, url: str, datatype: Datatype) -> _Channel:
         raise MalformedIq(
             f"{url} has {len(dataset)} bytes, which is not a whole number of samples of {datatype.sample_bytes} bytes"
         )
+    if datatype.kind == "f":
+        values = np.frombuffer(dataset, datatype.numpy_name)
+        if _LARGEST_SAMPLE < (peak := max(values.max(), -values.min())) < math.inf:
+            raise MalformedIq(f"{url} has values up to {peak:.0e}, so it does not hold samples of {datatype.name}")
     return _Channel(datatype, np.frombuffer(dataset, np.dtype((np.void, datatype.sample_bytes))))
 
 

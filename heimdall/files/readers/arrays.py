@@ -6,6 +6,7 @@ version 7.3, need the extra `hdf5`.
 """
 
 import json
+import math
 import warnings
 import zipfile
 from collections.abc import Iterable, Mapping
@@ -46,6 +47,8 @@ _USER_BLOCK_BYTES: Final = 512
 """Size of the text header that MATLAB 7.3 puts before the HDF5 data."""
 _SHOWN: Final = 10
 _NPY_TYPES: Final = {"<c8": "cf32_le", ">c8": "cf32_be", "<c16": "cf64_le", ">c16": "cf64_be"}
+_NPY_PAIRS: Final = {"<i2": "ci16_le", ">i2": "ci16_be"}
+"""The types of arrays with the shape (N, 2), whose rows are I and Q."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,21 +77,25 @@ def open_npy(path: Path, options: ReadOptions) -> list[StoredCapture]:
             major, _ = npy.read_magic(file)
             shape, by_columns, dtype = (npy.read_array_header_1_0 if major == 1 else npy.read_array_header_2_0)(file)
             offset = file.tell()
-            if dtype.str not in _NPY_TYPES:
+            if dtype.str in _NPY_PAIRS and shape[1:] == (2,) and not by_columns:
+                datatype, shape, size = _NPY_PAIRS[dtype.str], shape[:1], math.prod(shape) * dtype.itemsize
+            elif dtype.str in _NPY_TYPES:
+                datatype, size = _NPY_TYPES[dtype.str], math.prod(shape) * dtype.itemsize
+            else:
                 return [_recording(path, np.load(path, mmap_mode="r", allow_pickle=False), {}, options)]
-        outline = np.broadcast_to(np.zeros((), dtype), shape)
+        outline = np.broadcast_to(np.zeros((), np.complex64), shape)
     except CaptureError:
         raise
     except Exception as error:  # numpy evaluates the header and does not document what that can raise.
         raise _no(path, "numpy array", error) from None
-    data = whole_file(path).part(offset, outline.nbytes)
-    if data.size < outline.nbytes:
-        raise CaptureError(f"{path}: not a readable numpy array: it ends after {data.size} of {outline.nbytes} bytes")
+    data = whole_file(path).part(offset, size)
+    if data.size < size:
+        raise CaptureError(f"{path}: not a readable numpy array: it ends after {data.size} of {size} bytes")
     recording = _recording(path, outline, {}, options)
     contiguous_axis = shape[0] if by_columns else shape[-1]
     # In a square array, the rows are the channels.
     is_stacked = contiguous_axis == recording.length and not (by_columns and recording.length == recording.channels)
-    return [replace(recording, samples=_in_file(data, _NPY_TYPES[dtype.str], recording.channels, stacked=is_stacked))]
+    return [replace(recording, samples=_in_file(data, datatype, recording.channels, stacked=is_stacked))]
 
 
 def _in_file(data: FileBytes, datatype: str, channels: int, *, stacked: bool) -> Samples:

@@ -11,7 +11,7 @@ from heimdall import ReadOptions
 from heimdall.files import folders
 from heimdall.files.folders import identity
 from heimdall.files.windows import Stretch
-from heimdall.watching import scenes, tasks
+from heimdall.watching import scenes
 from heimdall.watching.journal import Journal
 from heimdall.watching.scenes import WAIT_S, SceneWatcher
 from tests.unit.files.test_scenes import CENTRE, LISTED, NAMES, RATE, STATIONS, kiwi, sigmf
@@ -61,7 +61,6 @@ def watched(tmp_path, monkeypatch):
     harness.folder.mkdir()
     monkeypatch.setattr(folders, "time", harness)
     monkeypatch.setattr(scenes, "time", harness)
-    monkeypatch.setattr(tasks, "time", harness)
     harness.start()
     return harness
 
@@ -257,12 +256,39 @@ def test_each_subfolder_is_one_task(watched, tmp_path):
         save_arrays(watched.folder / "task-3", THREE, level=0.75)
         assert levels() == [[0.25] * 4]
         save_arrays(watched.folder / "task-2", NAMES[3:], level=0.5)
-        os.utime(watched.folder / "task-2", ns=(1, 1))  # The test is faster than the file system's clock.
         assert levels() == [[0.5] * 4]
         assert levels(WAIT_S) == [[0.75] * 3]
     with Journal(tmp_path / "journal") as journal:
         watched.start(ARRAYS, journal)
         assert levels() == [[0.25] * 4, [0.5] * 4, [0.75] * 3]
+
+
+def test_task_folder_can_be_used_again(watched, tmp_path):
+    """Each use is a scene of its own files, also across a restart. A file that was not written again stays out."""
+
+    def use(names, level, seconds=SETTLED_S):
+        save_arrays(watched.folder / "latest", names, level=level)
+        for name in names:  # The test is faster than the file system's clock.
+            os.utime(watched.folder / f"latest/{name}.npy", (1e9 * (1 + level),) * 2)
+        spans = [scene[0] for scene in watched.scenes() + watched.scenes(seconds)]
+        return [span.read(Stretch(0, 0, None), RATE).array()[:, 0].real.tolist() for span in spans]
+
+    with Journal(tmp_path / "journal") as journal:
+        watched.start(ARRAYS, journal)
+        assert [use(NAMES, 0.125), use(NAMES, 0.25)] == [[[0.125] * 4], [[0.25] * 4]]
+        assert use(THREE, 0.5, WAIT_S) == [[0.5] * 3]
+    with Journal(tmp_path / "journal") as journal:
+        watched.start(ARRAYS, journal)
+        assert use(THREE, 0.75, WAIT_S) == [[0.75] * 3]
+
+
+def test_arrays_of_16_bit_pairs_are_read_like_claimed_ones(watched):
+    """Each row holds I and Q."""
+    watched.start(ARRAYS)
+    save_arrays(watched.folder / "task", THREE, level=0.5 - 0.25j)
+    np.save(watched.folder / f"task/{NAMES[3]}.npy", np.full((int(RATE / 5), 2), [2**14, -(2**13)], "i2"))
+    ((span,),) = watched.scenes()
+    assert span.read(Stretch(0, 0, None), RATE).array()[:, -1].tolist() == [0.5 - 0.25j] * 4
 
 
 def test_subfolder_that_is_not_read_is_reported_once(watched, caplog):

@@ -53,6 +53,8 @@ def test_files_of_different_lengths_and_types_give_their_common_part():
         (saved(IQ[1])[:-5], "its header says"),
         (saved(np.ones(100)), "must be (N,) complex64"),
         (saved(IQ[1, :10]), "only 10 samples"),
+        (b"<html>not found." * 50, "does not hold samples of cf32_le"),
+        (saved(IQ[1] * 1e22), "does not hold samples of cf64_le"),
     ],
 )
 def test_receiver_without_a_usable_file_is_taken_out(file, reason):

@@ -8,7 +8,7 @@ import yaml
 from heimdall.wire import control, events, job
 from heimdall.wire.job import UNROUTED
 from tests.contract.examples import ROOT
-from worker.amqp.topology import DEAD
+from worker.amqp.topology import DEAD, TOO_LARGE
 
 DOCUMENT = yaml.safe_load((ROOT / "schemas/asyncapi.yaml").read_text(encoding="utf-8"))
 
@@ -73,4 +73,4 @@ def test_exchange_and_queue_names_match_the_code() -> None:
     exchanges = {binding["exchange"]["name"] for binding in bindings if "exchange" in binding}
     queues = {binding["queue"]["name"] for binding in bindings if "queue" in binding}
     assert exchanges == {job.EXCHANGE, events.EXCHANGE, control.EXCHANGE, DEAD}
-    assert queues == {"heimdall.inference", DEAD, UNROUTED}
+    assert queues == {"heimdall.inference", DEAD, TOO_LARGE, UNROUTED}

@@ -8,6 +8,7 @@ import typer.main
 
 from deploy.local.matrix import roots
 from heimdall.commands.common.up_state import DIRECTORY_VARIABLE
+from heimdall.commands.doctor import app as doctor
 from heimdall.commands.gateway import app as gateway
 from heimdall.support.access import TOKEN_VARIABLE
 from heimdall.wire.control import COMMAND
@@ -61,9 +62,9 @@ def test_documented_environment_variables_exist(page: Path) -> None:
     """Every `HEIMDALL_` variable in the documentation is read by the code."""
     named = set(re.findall(rf"{ENV_PREFIX}[A-Z_]+[A-Z]", page.read_text(encoding="utf-8")))
     removed = {"HEIMDALL_KERNELS"} if page.name == "CHANGELOG.md" else set()
-    of_gateway = {str(parameter.envvar) for parameter in typer.main.get_command(gateway).params if parameter.envvar}
-    of_gateway.add(TOKEN_VARIABLE)
-    assert named <= {ENV_PREFIX + name.upper() for name in Settings.model_fields} | LOCAL | of_gateway | removed
+    options = [option for command in (gateway, doctor) for option in typer.main.get_command(command).params]
+    of_commands = {TOKEN_VARIABLE, *(str(option.envvar) for option in options if option.envvar)}
+    assert named <= {ENV_PREFIX + name.upper() for name in Settings.model_fields} | LOCAL | of_commands | removed
 
 
 @pytest.mark.parametrize("page", OWN_PAGES, ids=lambda page: page.name)

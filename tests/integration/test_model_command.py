@@ -353,9 +353,9 @@ def test_init_prints_the_draft_contract_to_stdout(run: Run) -> None:
 def test_init_overwrites_a_contract_only_with_force(run: Run, model: Path, tmp_path: Path) -> None:
     """`model init` overwrites an existing contract file only if `--force` is given."""
     out = tmp_path / "contract.json"
-    out.write_text("mine")
+    out.write_text('{"inputs": "mine"}')
     assert run("init", model, "-o", out).exit_code == 2
-    assert out.read_text() == "mine"
+    assert out.read_text() == '{"inputs": "mine"}'
     assert run("init", model, "-o", out, "--force").exit_code == 0
     assert json.loads(out.read_text())["version"] == "1"
 

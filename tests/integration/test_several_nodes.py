@@ -108,7 +108,7 @@ async def test_doctor_reads_quorum_members_from_the_management_api(shared_statio
         return [finding.state async for finding in examine_members(amqp_url, "heimdall.inference", management_url)]
 
     single, several = shared_station.amqp_url, behind(NOBODY, shared_station.amqp_url)
-    assert await states(single, broker.management_url) == [*[State.WELL] * 3, State.NOTE]  # Of a missing policy.
+    assert await states(single, broker.management_url) == [*[State.WELL] * 4, State.NOTE]  # Of a missing policy.
     assert await states(single, f"http://{NOBODY}") == [State.WRONG]
     assert (await states(single, None), await states(several, None)) == ([], [State.NOTE])
     assert State.WELL not in await states(several, broker.management_url)

@@ -47,8 +47,10 @@ _OF_TOOLS = (
     "HEIMDALL_GATEWAY_",
     "HEIMDALL_DATA",
     "HEIMDALL_UP_DIR",
+    "HEIMDALL_MANAGEMENT_URL",
+    "HEIMDALL_OPERATOR_URL",
 )
-"""Prefixes of variables that belong to other programs: tests, fault injection, `heimdall up`, the gateway."""
+"""Prefixes of variables that belong to other programs: tests, fault injection, the commands, the gateway."""
 _MIN_SIMILARITY = 0.8  # Similarity, 0 to 1; the common prefix alone gives 0.6.
 _MAY_HOLD_A_SECRET = re.compile(r"@|://|key|passw|secret|token", re.IGNORECASE)
 """Matches a value with a login, a URL or a credential's name. Any setting may be given one by mistake."""

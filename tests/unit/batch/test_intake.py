@@ -9,6 +9,7 @@ from tests.unit.jobs.messages import sigmf_message
 from worker.batch import intake
 from worker.batch.intake import Intake
 from worker.batch.plan import BatchPolicy
+from worker.jobs.channels import Fetched
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import Claims
 from worker.telemetry.metrics import Metrics
@@ -44,7 +45,7 @@ class SlowClaims(Claims):
     async def _fetch(self, delivery, header):
         await self.gate.wait()
         await self._budget.take(1)
-        return b"x"
+        return Fetched(b"x")
 
 
 class Desk:

@@ -44,7 +44,7 @@ def test_model_endpoints_are_empty_before_a_model_is_loaded(pages):
 def test_min_samples_includes_the_chunk_that_measurements_need(pages, models, tmp_path):
     """A job of the stated length must not be refused as too short."""
     models.replace(Rollout(load(tmp_path, measurement={"chunk_s": 0.2})))
-    assert pages.info()["min_samples"] == 9600
+    assert pages.info()["min_samples"] == 9504  # 1 % short of a chunk.
 
 
 def test_model_endpoints_describe_the_served_versions(pages, models, performance, tmp_path):

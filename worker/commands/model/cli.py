@@ -213,7 +213,9 @@ def init(  # noqa: PLR0913 - a command's options
             raise NoSuchModel("the options that describe a recording, such as --receivers, need --recording")
         recorded = iq_jobs([recording], described.reading(), report)[0].dataset if recording else None
         stated = Stated(preset, recorded, dict(map(parse_value, values or [])))
-        with candidate(model, None, tracking_uri, weights=False) as found:
+        # A draft comes from the graph alone, so the contract that it replaces may be out of date.
+        replaced = target.output if target.output and target.output.is_file() else None
+        with candidate(model, replaced, tracking_uri, weights=False) as found:
             file, drafted = draft_contract(found, like, stated)
         target.write(drafted.document)
         show_questions(model, target.output, file, drafted, stderr())

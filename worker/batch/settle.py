@@ -334,5 +334,5 @@ def _suspect_ids(deliveries: Iterable[Delivery]) -> list[str]:
 
 
 def _life_s(shares: Shares, answer: Answer) -> int:
-    is_only_trace = answer.delivery.reply_to is None and not is_dead(answer)
-    return shares.life_s(answer.identity.publisher, is_only_trace=is_only_trace)
+    has_reply = answer.delivery.reply_to is not None
+    return shares.life_s(answer.identity.publisher, has_reply=has_reply, has_dead_letter=is_dead(answer))

@@ -10,8 +10,8 @@ and Redis's memory use have reached it:
 | 1.5 to 2 | 60 to 70 % | TTL of a few seconds |
 | above 2 | above 70 % | large results are rejected, and all results from 80 % |
 
-Only an outcome that is also sent as a reply gets a shorter TTL. Any other is the only trace of its job, so it keeps the
-full TTL until its publisher's results are rejected.
+Only an outcome that is also sent as a reply gets a shorter TTL. Any other is all that its publisher learns of the job,
+so it keeps the full TTL until that publisher's results are rejected.
 
 Over-quota outcomes stored while Redis is 60 to 70 % full expire within seconds. That frees memory, so a rejected job
 can soon be retried. Several publishers together could still fill Redis within their quotas. Quotas therefore shrink:
@@ -72,6 +72,12 @@ _ONLY_TRACE_USAGE: Final = 0.9
 """Fraction of `maxmemory` up to which an outcome without a reply keeps the full TTL.
 
 Results are rejected well below it. Errors are always stored, so beyond it they must not stay either.
+"""
+_DEAD_LETTERED_USAGE: Final = 0.82
+"""The same for an error without a reply whose job is kept as a dead letter.
+
+It lies just above `_REFUSES_SMALL`, so that a publisher finds the first rejections, but a flood of them hardly shrinks
+the quotas of others.
 """
 _SHORTENING: Final = (1.0, 1.5)
 """Range of a publisher's Redis memory use, in multiples of its quota, in which its results get shorter TTLs.
@@ -156,14 +162,10 @@ class Shares:
         """Total size of the outcomes stored since Redis's memory use was last queried."""
         self._warned = False
 
-    def life_s(self, publisher: str | None, *, is_only_trace: bool = False) -> int:
-        """Return the TTL in seconds with which to store this publisher's next job result or error.
-
-        Args:
-            is_only_trace: whether nothing else tells of the job's end, as a reply or a dead letter would.
-        """
-        usage = self._usage()
-        if usage <= (_ONLY_TRACE_USAGE if is_only_trace else FULL_LIFE_USAGE):
+    def life_s(self, publisher: str | None, *, has_reply: bool = True, has_dead_letter: bool = False) -> int:
+        """Return the TTL in seconds with which to store this publisher's next job result or error."""
+        usage, without_reply = self._usage(), _DEAD_LETTERED_USAGE if has_dead_letter else _ONLY_TRACE_USAGE
+        if usage <= (FULL_LIFE_USAGE if has_reply else without_reply):
             return self._life_s
         level = self._quotas_used(publisher or "", usage, time.monotonic())
         shortest = min(SHORTEST_LIFE_S, self._life_s)

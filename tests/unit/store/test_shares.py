@@ -66,7 +66,16 @@ async def test_outcome_that_is_its_jobs_only_trace_keeps_its_full_life(shares, m
     await shares.fill(stored("eve", 200))
     memory["used_memory"] = int(0.65 * MAX_MEMORY)
     await shares.maintain()
-    assert shares.life_s("eve") < shares.life_s("eve", is_only_trace=True) == LIFE_S
+    assert shares.life_s("eve") < shares.life_s("eve", has_reply=False) == LIFE_S
+
+
+@pytest.mark.parametrize(("usage", "is_full"), [(0.81, True), (0.85, False)])
+async def test_first_rejections_without_a_reply_keep_their_full_life(shares, memory, usage, is_full):
+    """Their publisher would otherwise find nothing. A flood of them must not fill Redis."""
+    await shares.fill(stored("eve", 200))
+    memory["used_memory"] = int(usage * MAX_MEMORY)
+    await shares.maintain()
+    assert (shares.life_s("eve", has_reply=False, has_dead_letter=True) == LIFE_S) is is_full
 
 
 async def test_exceeding_the_quota_shortens_lifetimes_then_rejects_large_results(shares, memory):

@@ -241,4 +241,4 @@ async def test_all_features_work_together_through_a_rollout_and_a_restart(site, 
         await site.check_second_model()
         view = json.loads(await site.command("top", "--once", "--json"))
         assert [worker["state"] for worker in view["workers"]] == ["serving"] * 3
-        assert [queue["ready"] for queue in view["queues"]] == [0, 0, 0]
+        assert [queue["ready"] for queue in view["queues"]] == [0, 0, 0, 0]

@@ -263,7 +263,7 @@ def test_journal_keys_of_watched_files_are_stable_across_releases():
     """File keys match those of release 9b3cb62, so an upgrade does not cause files to be processed again."""
     state = SimpleNamespace(st_size=96_000, st_mtime_ns=1_700_000_000_000_000_000)
     file = SimpleNamespace(resolve=lambda: "/recordings/north.wav", stat=lambda: state)
-    delivery = SimpleNamespace(path=file, frequency_hz=77_500.0, start_ns=1_700_000_000_123_456_789)
+    delivery = SimpleNamespace(path=file, frequency_hz=77_500.0, start_ns=1_700_000_000_123_456_789, written_ns=None)
     assert scenes._key(delivery) == "file-3a28dd0751cf4deb"
     assert identity([file]) == "ff323fd7d1dc63051bb9bd9f8a71b8cef3ae63be413d44d603b3a86a08785ff6"
 

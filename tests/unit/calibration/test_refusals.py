@@ -15,6 +15,7 @@ ORIGIN = (50.10317, 8.61234)
 SITES_M = [(-900, 7400), (8800, 3100), (6900, -7200), (-4300, -8100), (-9100, 600), (2500, 9800)]
 SECONDS = np.arange(30.0)
 STILL = np.zeros((len(SECONDS), 2))
+YESTERDAY = "id,latitude,longitude,clock_offset_ns\n"
 COMMAND = ("calibrate", "--receivers=rx.csv", "--arrivals=ref.csv", "--time-sigma=40ns")
 AT = "--at=50.10317,8.61234,0"
 
@@ -56,13 +57,13 @@ def write_references(count, path_m=STILL, wander_ppb=1.0, drift_ppm=2.0, sources
 def test_table_that_is_probably_wrong_is_written_only_by_force(references, at, cause):
     """The error names the cause, and yesterday's table stays."""
     write_references(**references)
-    Path("clocks.csv").write_text("yesterday")
+    Path("clocks.csv").write_text(YESTERDAY)
     ran = run(*COMMAND, at, "--out=clocks.csv")
-    assert (ran.exit_code, Path("clocks.csv").read_text()) == (2, "yesterday")
+    assert (ran.exit_code, Path("clocks.csv").read_text()) == (2, YESTERDAY)
     assert cause in " ".join(ran.stderr.split())
     ran = run(*COMMAND, at, "--out=clocks.csv", "--force")
     assert (ran.exit_code, "probably wrong" in ran.stderr) == (0, True)
-    assert "clock_offset_ns" in Path("clocks.csv").read_text()
+    assert "clock_drift_ppm" in Path("clocks.csv").read_text()
 
 
 @pytest.mark.parametrize("count", [3, 4, 5])
@@ -137,7 +138,7 @@ def test_table_may_be_named_after_a_recording(suffix, exit_code):
     """A script that derives the name must be able to run twice."""
     write_references(3)
     out = Path(f"gqrx_20240101_120000_433920000_2400000_fc{suffix}")
-    out.write_text("yesterday")
+    out.write_text(YESTERDAY)
     assert run(*COMMAND, AT, f"--out={out}").exit_code == exit_code
 
 

@@ -87,7 +87,7 @@ def test_unusable_reference_is_skipped_and_reported_with_exit_code_2():
         for second, gain in enumerate([0, 1, 1])
     )
     assert run(*command, "--out=usable.csv", *usable).exit_code == 0
-    Path("all.csv").write_text("yesterday")
+    Path("all.csv").touch()
     ran = run(*command, "--out=all.csv", silent, *usable)
     assert ran.exit_code == 2
     assert "recordings left out: 1" in ran.stderr

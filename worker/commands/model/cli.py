@@ -385,7 +385,8 @@ def solver(
 ) -> None:
     """Write a variant of the built-in model. Omitted signal options are estimated for each job."""
     with _errors():
-        o.check_output(file, o.FileKind.MODEL, force=force)
+        if file.exists():  # A missing folder is created.
+            o.check_output(file, o.FileKind.MODEL, force=force)
         variant.write(file)
     stdout(soft_wrap=True).print(f"written: {file}")
 

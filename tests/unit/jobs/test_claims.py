@@ -368,7 +368,7 @@ async def test_fetched_delivery_is_freed_without_garbage_collection(body: bytes)
     assert (delivery.error is None) == (body == BODY)
     kept = ref(delivery.message)
     del delivery
-    assert kept() is None
+    await until(lambda: kept() is None, "the fetching thread to drop its finished call")
 
 
 async def test_referenced_datasets_are_not_fetched_after_the_amqp_session_is_lost() -> None:

@@ -60,8 +60,8 @@ def test_view_is_cached_in_memory_without_a_writable_disk(tmp_path):
         assert seen.at("one") == VIEW
 
 
-def test_snapshot_keeps_its_format_for_workers_that_share_the_folder(file):
-    """Up to 0.9.0, a worker ignores a view that has other fields, and would then forget a pause."""
+def test_snapshot_keeps_its_stored_format(file):
+    """The versions that were passed over are stored beside the view, and are read back into it."""
     LastView(file).keep("two", replace(VIEW, passed_over=("a mark",)))
     assert set(json.loads(file.read_text())["view"]) == {"aliases", "records", "paused"}
     assert LastView(file).at("two").passed_over == ("a mark",)

@@ -168,7 +168,7 @@ class Recipe:
         latitudes, longitudes = fixes.latitude_deg, fixes.longitude_deg
         maps = feature_collections(identities, latitudes.tolist(), longitudes.tolist(), ellipses)
         outside = self._admission.outside_area(latitudes, longitudes).tolist()
-        located = map(_located, fixes.items, axes, ellipses)
+        located = map(_located, fixes.items, axes, ellipses, strict=True)
         self._timings_ms["geometry"] = 1000 * (time.perf_counter() - started)
         timestamp = format_datetime_ns(now_ns)
         return [

@@ -61,7 +61,7 @@ class Workload:
     drained: int
     title: str
     file: Path | None = None
-    original: "Workload | None" = None
+    original: Workload | None = None
 
     @property
     def body_bytes(self) -> int:

@@ -108,7 +108,7 @@ def _commit() -> str:
     """Return the current commit, or an empty string in a copy without git."""
     try:
         head = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, check=True, capture_output=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""
     return head.stdout.decode().strip()
 

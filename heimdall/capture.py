@@ -150,7 +150,7 @@ class Capture:
         """
         return self.part(start, stop).array()
 
-    def part(self, start: int, stop: int) -> "Capture":
+    def part(self, start: int, stop: int) -> Capture:
         """Return the samples `start:stop` as a new capture with an adjusted start time, without decoding them.
 
         Raises:
@@ -170,7 +170,7 @@ class Capture:
             time = format_datetime_ns(parse_datetime_ns(time) + round(start * NANOSECONDS / self.sample_rate))
         return replace(self, samples=samples, capture_time=time, windows=())
 
-    def in_memory(self) -> "Capture":
+    def in_memory(self) -> Capture:
         """Return the capture with its samples loaded into memory, so that it no longer depends on files.
 
         Raises:
@@ -186,7 +186,7 @@ class Capture:
         """
         return checked_metadata(self.corrected())
 
-    def corrected(self) -> "Capture":
+    def corrected(self) -> Capture:
         """Return the capture with its receivers' clock calibration applied, as in `Calibration.correct`.
 
         Calling this again on the result changes nothing.
@@ -205,7 +205,7 @@ class Capture:
         ]
         return replace(capture, receivers=receivers)
 
-    def resampled(self, sample_rate: float) -> "Capture":
+    def resampled(self, sample_rate: float) -> Capture:
         """Return the capture at another sample rate. Samples given as bytes are converted to `cf32_le`.
 
         Args:

@@ -27,7 +27,8 @@ def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
     truth = rng.uniform((46.3, 7, 3000), (47.7, 9, 11_000), (long, 3))
     stated_m = (truth[:, 2] + rng.normal(0, _HEIGHT_SIGMA_M, long)).round()
     heard = rng.random((long, _RECEIVERS)).argsort(axis=1)[:, :_HEARD_BY]
-    travel_s = travel_time_s(tuple(truth.T[:, :, np.newaxis]), tuple(places[heard].transpose(2, 0, 1)), "line_of_sight")
+    senders, sites = truth.T[:, :, np.newaxis], places[heard].transpose(2, 0, 1)
+    travel_s = travel_time_s((senders[0], senders[1], senders[2]), (sites[0], sites[1], sites[2]), "line_of_sight")
     stamps_ns = (travel_s * 1e9 + rng.normal(0, _SIGMA_NS, heard.shape)).round()
     receivers, output = folder / "receivers.csv", folder / "fixes.jsonl"
     rows = (f"rx{index},{north},{east},{up}\n" for index, (north, east, up) in enumerate(places))

@@ -136,7 +136,7 @@ class Peer:
     name: str
     kind: Literal["queue", "serving"]
     settings: Mapping[str, str]
-    start: Callable[["Peer", RunSettings], Sequence[Command]] = field(repr=False)
+    start: Callable[[Peer, RunSettings], Sequence[Command]] = field(repr=False)
     encode: Callable[[RawJob], Wire] = field(default=as_published, repr=False)
 
     @property

@@ -63,7 +63,7 @@ class Sent:
 class Load:
     """Handle to a running load generator, created by `running`."""
 
-    def __init__(self, pipe: "Connection[str, list[Sent]]") -> None:
+    def __init__(self, pipe: Connection[str, list[Sent]]) -> None:
         self._pipe = pipe
 
     def stop(self) -> list[Sent]:
@@ -100,12 +100,12 @@ def running(url: str, bodies: Sequence[Body], rate: float) -> Iterator[Load]:
         process.join()
 
 
-def _main(url: str, bodies: list[Body], rate: float, pipe: "Connection[list[Sent], str]") -> None:
+def _main(url: str, bodies: list[Body], rate: float, pipe: Connection[list[Sent], str]) -> None:
     pipe.send(asyncio.run(_Generator(bodies, pipe).run(url, rate)))
 
 
 class _Generator:
-    def __init__(self, bodies: list[Body], pipe: "Connection[list[Sent], str]") -> None:
+    def __init__(self, bodies: list[Body], pipe: Connection[list[Sent], str]) -> None:
         self._bodies = bodies
         self._pipe = pipe
         self._jobs: dict[str, Sent] = {}
@@ -147,7 +147,7 @@ class _Generator:
         )
         try:
             await exchange.publish(message, ROUTING_KEY, mandatory=True, timeout=LAST_ANSWERS_S)
-        except (AMQPError, OSError, RuntimeError, TimeoutError):
+        except AMQPError, OSError, RuntimeError, TimeoutError:
             job.refused = True
 
     async def _on_reply(self, message: AbstractIncomingMessage) -> None:

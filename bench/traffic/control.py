@@ -21,7 +21,7 @@ from worker.memory import tune_memory
 class Traffic:
     """The interface to the load generator, created by `traffic`."""
 
-    def __init__(self, pipe: "Connection[Any, Any]", pid: int) -> None:
+    def __init__(self, pipe: Connection[Any, Any], pid: int) -> None:
         self._pipe = pipe
         self.pid = pid
 
@@ -93,7 +93,7 @@ def traffic(url: str) -> Iterator[Traffic]:
         process.join()
 
 
-def _main(url: str, pipe: "Connection[Any, Any]") -> None:
+def _main(url: str, pipe: Connection[Any, Any]) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The benchmark handles Ctrl-C, and ends this process.
     tune_memory()  # Otherwise each copy of a large body costs a page fault every 4 KiB.
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -84,7 +84,7 @@ def ask_advisories(files: Sequence[Path]) -> Advisories:
         done = _run([*command, "--format", "json", "--progress-spinner", "off"])
         try:
             read_advisories(done.stdout, found)
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             reason = (done.stderr.strip().splitlines() or ["pip-audit printed nothing"])[-1]
             found.unknown |= {pin.name: reason for pin in pins(file.read_text())}
     return found

@@ -18,7 +18,8 @@ from worker.stack.errors import LocalStackError
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 TARGETS: Final = ("worker", "mlflow", "worker-gpu")
-SUITE: Final = "bookworm"
+SUITE: Final = "forky"
+"""The first Debian release whose own Python is 3.14."""
 PACKAGES: Final = ("python3", "python3-venv", "python-is-python3", "ca-certificates")
 BASE: Final = "localhost/heimdall-base"
 SHARED: Final = ("/etc/ssl/certs", "/etc/pip.conf")
@@ -44,7 +45,7 @@ class Image:
     stop_signal: str
 
     @classmethod
-    def read(cls, document: dict[str, Any]) -> "Image":
+    def read(cls, document: dict[str, Any]) -> Image:
         """Read the output of `buildah inspect` for an image in Docker's format."""
         config = document["Docker"]["config"]
         check = (config.get("Healthcheck") or {}).get("Test") or []

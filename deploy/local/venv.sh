@@ -15,17 +15,20 @@ quietly() {
     fi
 }
 
-suits() { command -v "$1" > /dev/null && "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2> /dev/null; }
+# The locks need exactly this version: ONNX Runtime has no wheels for a later one.
+version=$(cat .python-version)
+
+suits() { command -v "$1" > /dev/null && "$1" --version 2> /dev/null | grep -q "^Python $version\\."; }
 
 find_python() {
-    for candidate in ${PYTHON:-} python3.11 python3.12 python3.13 python3; do
+    for candidate in ${PYTHON:-} "python$version" python3; do
         if suits "$candidate"; then
             echo "$candidate"
             return
         fi
     done
-    say "error: no Python of version 3.11 or newer on PATH; install one (Debian: apt-get install python3)," \
-        "or name it: make venv PYTHON=/path/to/python3.11"
+    say "error: no Python $version on PATH; install it (for example: uv python install $version)," \
+        "or name it: make venv PYTHON=/path/to/python$version"
     exit 1
 }
 
@@ -50,7 +53,7 @@ if command -v flock > /dev/null; then
     flock 9
 fi
 
-if ! "$directory/bin/python" -m pip --version > /dev/null 2>&1; then
+if ! suits "$directory/bin/python" || ! "$directory/bin/python" -m pip --version > /dev/null 2>&1; then
     python=$(find_python)
     provide_ensurepip "$python"
     say "creating $directory with $("$python" --version)"

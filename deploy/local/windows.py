@@ -13,7 +13,7 @@ from worker.stack.errors import LocalStackError
 ROOT: Final = Path(__file__).resolve().parents[2]
 SUITE: Final = "trixie"
 """The first Debian release whose version of Wine can run NumPy and pydantic."""
-PYTHON: Final = "3.11"
+PYTHON: Final = "3.14"
 EXTRAS: Final = "gateway,hdf5,map,model,plots,redis,s3,worker"
 _TESTING: Final = ("hypothesis", "psutil", "pytest", "pytest-asyncio", "pytest-timeout", "trustme")
 _FOLDER: Final = "opt/windows"

@@ -94,11 +94,11 @@ class Ensemble:
         """All trainable arrays: the weights, followed by the biases."""
         return [*self.weights, *self.biases]
 
-    def members(self, rows: slice) -> "Ensemble":
+    def members(self, rows: slice) -> Ensemble:
         """Return an ensemble that contains only the selected networks."""
         return Ensemble([weight[rows] for weight in self.weights], [bias[rows] for bias in self.biases])
 
-    def rounded(self) -> "Ensemble":
+    def rounded(self) -> Ensemble:
         """Round to half precision, as stored in the model file."""
         halved = [
             [array.astype(np.float16).astype(np.float32) for array in kind] for kind in (self.weights, self.biases)
@@ -144,7 +144,7 @@ class Gaussians:
     mean: Floats
     factor: Floats
 
-    def mixture(self, groups: int = 1) -> "Gaussians":
+    def mixture(self, groups: int = 1) -> Gaussians:
         """Combine the ensemble members' Gaussians, which lie along the first axis, into one Gaussian.
 
         The mean is the average of all members. The covariance is computed within each group of members by the law of

@@ -59,7 +59,7 @@ class Samples:
     def __len__(self) -> int:
         return len(self.truth_km)
 
-    def rows(self, chosen: Rows | npt.NDArray[np.bool_]) -> "Samples":
+    def rows(self, chosen: Rows | npt.NDArray[np.bool_]) -> Samples:
         """Return the subset of the training data in the given rows."""
         return Samples(self.level_db[chosen], self.present[chosen], self.truth_km[chosen], self.sites_km)
 

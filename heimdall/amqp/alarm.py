@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from aio_pika.abc import AbstractConnection
 
@@ -10,7 +10,6 @@ from heimdall.amqp.watched import WatchedConnection
 from heimdall.errors import BrokerUnreachable
 from heimdall.support.tasks import cancel_all, first_of
 
-Value = TypeVar("Value")
 ALARM_CURE: Final = "free memory or disk space on the broker; `rabbitmq-diagnostics alarms` shows which node is short"
 _CANCEL_AGAIN_S: Final = 0.1
 """Cleaning up cannot succeed on a blocked connection, so it gets no time."""
@@ -27,7 +26,7 @@ class AlarmWatch:
         watched = connection if isinstance(connection, WatchedConnection) else None
         self._alarm = watched.next_alarm() if watched else asyncio.get_running_loop().create_future()
 
-    async def unless_blocked(self, publishing: Coroutine[Any, Any, Value]) -> Value:
+    async def unless_blocked[Value](self, publishing: Coroutine[Any, Any, Value]) -> Value:
         """Await work that publishes.
 
         Raises:

@@ -5,7 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache, partial
-from typing import Final, TypeVar
+from typing import Final
 
 from aio_pika.abc import AbstractConnection
 from aio_pika.exceptions import AMQPConnectionError, AMQPError, AuthenticationError, ProbableAuthenticationError
@@ -45,8 +45,6 @@ _NO_VHOST: Final = (
     "access it, and that its connection limit is not reached"
 )
 
-Prepared = TypeVar("Prepared")
-
 
 class Nodes:
     """The URLs of a broker's nodes. They are tried round-robin, so a node that has just failed is tried last."""
@@ -58,7 +56,7 @@ class Nodes:
     def __str__(self) -> str:
         return " or ".join(map(without_password, self.urls))
 
-    async def first(
+    async def first[Prepared](
         self, attempt: Callable[[URL], Awaitable[tuple[AbstractConnection, Prepared]]], timeout: float
     ) -> Prepared:
         """Call `attempt` once on each node, and return what the first successful call has prepared.
@@ -76,7 +74,7 @@ class Nodes:
         _, prepared = await self.race(attempt, timeout, discard=lambda opened: opened[0].close())
         return prepared
 
-    async def race(
+    async def race[Prepared](
         self,
         attempt: Callable[[URL], Awaitable[Prepared]],
         timeout: float,
@@ -103,7 +101,7 @@ class Nodes:
         return "; ".join(f"{url.host_port_subcomponent}: {reason}" for url, reason in reasons.items())
 
 
-async def connect(
+async def connect[Prepared](
     nodes: Nodes, prepare: Callable[[AbstractConnection], Awaitable[Prepared]], *, timeout: float
 ) -> Prepared:
     """Connect to the broker, with retries, and return the result of `prepare(connection)`.
@@ -139,7 +137,7 @@ async def as_it_is(connection: AbstractConnection) -> AbstractConnection:
     return connection
 
 
-async def _connect_once(
+async def _connect_once[Prepared](
     url: URL, prepare: Callable[[AbstractConnection], Awaitable[Prepared]]
 ) -> tuple[AbstractConnection, Prepared]:
     try:

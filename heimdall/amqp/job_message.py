@@ -80,7 +80,7 @@ class JobMessage:
     content_type: str = SIGMF_CONTENT_TYPE
     priority: Priority = "normal"
 
-    def properties(self) -> "spec.Basic.Properties":
+    def properties(self) -> spec.Basic.Properties:
         """Return the AMQP properties of the message, with persistent delivery mode."""
         from aiormq import spec  # noqa: PLC0415 - local commands check jobs too, and start sooner without AMQP
 

@@ -3,15 +3,11 @@
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Generic, TypeVar
 
 from heimdall.support.tasks import cancel_all
 
-Node = TypeVar("Node")
-Opened = TypeVar("Opened")
 
-
-class Rotation(Generic[Node]):
+class Rotation[Node]:
     """The nodes of a cluster, in an order in which the node that was used last is tried last."""
 
     def __init__(self, nodes: Sequence[Node]) -> None:
@@ -20,7 +16,7 @@ class Rotation(Generic[Node]):
         self.errors: dict[Node, Exception] = {}
         """The error of each node that has failed in the latest call of `first`."""
 
-    async def first(
+    async def first[Opened](
         self,
         attempt: Callable[[Node], Awaitable[Opened]],
         *,
@@ -65,7 +61,7 @@ class Rotation(Generic[Node]):
             _abandon(set(running), discard)
 
 
-def _error_of(ended: asyncio.Future[Opened]) -> Exception | None:
+def _error_of[Opened](ended: asyncio.Future[Opened]) -> Exception | None:
     if ended.cancelled():  # By the AMQP library, which does so when the broker stops responding.
         return ConnectionError("the broker stopped responding")
     error = ended.exception()
@@ -78,7 +74,7 @@ _abandoned: set[asyncio.Task[None]] = set()
 """Running clean-ups. The event loop keeps only weak references to tasks."""
 
 
-def _abandon(attempts: set[asyncio.Future[Opened]], discard: Callable[[Opened], Awaitable[object]]) -> None:
+def _abandon[Opened](attempts: set[asyncio.Future[Opened]], discard: Callable[[Opened], Awaitable[object]]) -> None:
     """End attempts in the background, because closing the connection to a silent node takes seconds."""
 
     async def end() -> None:

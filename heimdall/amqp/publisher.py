@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from tenacity import AsyncRetrying, RetryCallState, RetryError, retry_if_exception
 from tenacity import wait_random_exponential as backoff
@@ -33,9 +33,6 @@ _LONGEST_WAIT_S: Final = 5.0
 _LOG_EVERY_S: Final = 10.0
 _LAST_ERROR_S: Final = 0.25
 """Seconds beyond the patience in which an attempt that was given all of it can still fail, and say why."""
-
-
-Value = TypeVar("Value")
 
 
 class Sender:
@@ -113,7 +110,7 @@ class Sender:
         link = await self._patiently(partial(self._attempt, job), f"job {job.job_id} may not have been published")
         await self._connection.routing_check.after_confirm(link)
 
-    async def _patiently(self, attempt: Callable[[OnProgress], Awaitable[Value]], missed: str) -> Value:
+    async def _patiently[Value](self, attempt: Callable[[OnProgress], Awaitable[Value]], missed: str) -> Value:
         """Repeat an attempt for at most `patience_s`. Then raise its last error, or one that begins with `missed`.
 
         No attempt is ended while it reports progress. Only the first one's progress renews the patience, so that a link

@@ -59,7 +59,7 @@ class HeldJob:
     """
 
     message: JobMessage
-    on_confirm: Callable[["HeldJob"], None] = lambda _: None
+    on_confirm: Callable[[HeldJob], None] = lambda _: None
     has_body: bool = True
 
     def drop_body(self) -> None:
@@ -166,7 +166,7 @@ class RpcClient:
         while True:  # Without tenacity, which would take a twelfth of a job's time even if nothing is repeated.
             try:
                 return await self._attempt(connection, call)
-            except (LinkLost, _NoReplyYet):
+            except LinkLost, _NoReplyYet:
                 await asyncio.sleep(random.uniform(0, pause))  # noqa: S311 - spreads repeated jobs
                 pause = min(2 * pause, _LONGEST_WAIT_S)
 

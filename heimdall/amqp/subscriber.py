@@ -155,7 +155,7 @@ async def follow(  # noqa: PLR0913 - options of following
     patience_s: float | None = 10 * DEFAULT_PATIENCE_S,
     on_ready: Callable[[], None] = lambda: None,
     on_lost: Callable[[str], None] = lambda _: None,
-) -> AsyncGenerator[Event, None]:
+) -> AsyncGenerator[Event]:
     """Yield the workers' results and failures as they are published, reconnecting when necessary.
 
     Args:
@@ -191,7 +191,7 @@ async def listen(
     patience_s: float = 10 * DEFAULT_PATIENCE_S,
     on_ready: Callable[[], None] = lambda: None,
     on_lost: Callable[[str], None] = lambda _: None,
-) -> AsyncGenerator[RawEvent, None]:
+) -> AsyncGenerator[RawEvent]:
     """Yield the workers' result events without parsing them. See `follow` for the arguments and errors."""
     nodes, prepare, timeout = nodes_of(url), subscribe, connect_timeout
     while True:

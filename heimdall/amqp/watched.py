@@ -218,7 +218,4 @@ class _Stream(TransportFactory):
             self._next_tick.cancel()
         transport, self._transport = self._transport, None
         if transport is not None:
-            # Debian 12's Python 3.11.2 cannot abort a TLS transport that was closed twice, as aiormq does. That socket
-            # is closed already, or will be after `ssl_shutdown_timeout`.
-            with suppress(AttributeError):
-                transport.abort()
+            transport.abort()

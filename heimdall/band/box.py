@@ -23,21 +23,21 @@ class Box(NamedTuple):
         return CELL_PRODUCT * size(self.rows) * size(self.bins)
 
     @staticmethod
-    def of_cell(row: int, column: int) -> "Box":
+    def of_cell(row: int, column: int) -> Box:
         """Return the box that covers a single cell."""
         return Box(slice(row, row + 1), slice(column, column + 1))
 
-    def widened(self, rows: int, bins: int) -> "Box":
+    def widened(self, rows: int, bins: int) -> Box:
         """Return the box with a margin added on every side. Like a slice, it may end beyond the spectrogram."""
         return Box(
             *(slice(max(extent.start - by, 0), extent.stop + by) for extent, by in zip(self, (rows, bins), strict=True))
         )
 
-    def within(self, bins: slice) -> "Box":
+    def within(self, bins: slice) -> Box:
         """Return the part of the box that lies within the given frequency bins."""
         return Box(self.rows, slice(max(self.bins.start, bins.start), min(self.bins.stop, bins.stop)))
 
-    def hull(self, other: "Box") -> "Box":
+    def hull(self, other: Box) -> Box:
         """Return the smallest box that contains this box and `other`."""
         return Box(*(slice(min(a.start, b.start), max(a.stop, b.stop)) for a, b in zip(self, other, strict=True)))
 

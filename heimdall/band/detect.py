@@ -40,7 +40,7 @@ class Detection(NamedTuple):
     levels: Levels
 
     @classmethod
-    def measured(cls, heard: Spectrograms, box: Box) -> "Detection":
+    def measured(cls, heard: Spectrograms, box: Box) -> Detection:
         """Measure each receiver's mean power in a box.
 
         A wideband signal may have raised the estimated noise floor, so a wide box is measured against a lower floor.

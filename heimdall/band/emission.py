@@ -39,23 +39,23 @@ class Emission(BaseModel):
         """The bandwidth of the emission."""
         return self.band_hz[1] - self.band_hz[0]
 
-    def gap_hz(self, other: "Emission") -> float:
+    def gap_hz(self, other: Emission) -> float:
         """Return the frequency gap between the two emissions, which is negative if their bands overlap."""
         return max(self.band_hz[0], other.band_hz[0]) - min(self.band_hz[1], other.band_hz[1])
 
-    def is_beside(self, other: "Emission") -> bool:
+    def is_beside(self, other: Emission) -> bool:
         """Return whether the frequency gap between the two emissions is less than the larger bandwidth."""
         return self.gap_hz(other) < max(self.width_hz, other.width_hz)
 
-    def is_during(self, other: "Emission") -> bool:
+    def is_during(self, other: Emission) -> bool:
         """Return whether the two emissions overlap in time for most of the shorter one's duration."""
         return shared(self.span_s, other.span_s) > SAME
 
-    def is_next_to(self, other: "Emission") -> bool:
+    def is_next_to(self, other: Emission) -> bool:
         """Return whether the two emissions are both close in frequency and overlapping in time."""
         return self.is_beside(other) and self.is_during(other)
 
-    def may_be_part_of(self, other: "Emission") -> bool:
+    def may_be_part_of(self, other: Emission) -> bool:
         """Return whether the two emissions could be parts of one signal.
 
         They could if one band lies mostly within the other, or if they are close in frequency and overlap for most of
@@ -65,7 +65,7 @@ class Emission(BaseModel):
         side_by_side = self.is_beside(other) and common_s > SAME * max(self.duration_s, other.duration_s)
         return side_by_side or shared(self.band_hz, other.band_hz) > SAME
 
-    def is_keyed_with(self, other: "Emission") -> bool:
+    def is_keyed_with(self, other: Emission) -> bool:
         """Return whether the two emissions look like the two tones of an FSK packet.
 
         Such emissions are short, close in frequency, and start and end together.

@@ -96,12 +96,12 @@ class Estimate(NamedTuple):
     longitude: float
     covariance_m2: Array
 
-    def offset_m(self, other: "Estimate") -> Array:
+    def offset_m(self, other: Estimate) -> Array:
         """Return the east and north offsets from this position to `other`."""
         line = geodesic_between(self.latitude, self.longitude, other.latitude, other.longitude)
         return np.array([line.east_m, line.north_m])
 
-    def distance(self, other: "Estimate") -> float:
+    def distance(self, other: Estimate) -> float:
         """Return the squared Mahalanobis distance to another, independent estimate."""
         offset_m = self.offset_m(other)
         return float(offset_m @ np.linalg.solve(self.covariance_m2 + other.covariance_m2, offset_m))
@@ -140,7 +140,7 @@ class Sighting:
         doubtful = mixed or ("inconsistent" in fix.flags and WarningCode.RECEIVER_LEFT_OUT not in codes)
         return cls(emission, levels, estimate, mixed, doubtful, fix.model_dump_json())
 
-    def is_like(self, other: "Sighting") -> bool:
+    def is_like(self, other: Sighting) -> bool:
         """Return whether both emissions have the same power ratios between receivers.
 
         Emissions from one transmitter do, unless there is fading.
@@ -205,7 +205,7 @@ class Group:
         like, unlike = (_LOOSE, 1.0) if sighting.doubtful else (1.0, _TIGHT)
         return self.estimate.distance(sighting.estimate) / (GATE * (like if sighting.is_like(self.best) else unlike))
 
-    def misfit_of_group(self, other: "Group") -> float:
+    def misfit_of_group(self, other: Group) -> float:
         """Return how badly another group of emissions fits this group's position. A value below 1 is a match.
 
         The value is their statistical distance divided by the largest distance accepted. Matching groups are parts of

@@ -119,7 +119,7 @@ class _Known:
     speed_m_s: float = 0.0
     recordings: int = 0
     spans_s: list[tuple[float, float]] = field(default_factory=list)
-    former: list["_Known"] = field(default_factory=list)
+    former: list[_Known] = field(default_factory=list)
 
     def cost(self, new: _Sighting) -> float:
         """Return the cost of matching a new detection to this known transmitter, or infinity if they cannot match.
@@ -145,7 +145,7 @@ class _Known:
         """Return whether a new detection lies within `reach_m` of this transmitter, allowing for position errors."""
         return self._distance(new, reach_m)[0] < GATE
 
-    def leave_for(self, new: _Sighting) -> list["_Known"]:
+    def leave_for(self, new: _Sighting) -> list[_Known]:
         """Record that this transmitter has jumped to a new position, and return any other transmitters this reveals.
 
         If it seems to go from A to B and back to A, then B is probably a second transmitter on the same channel. A

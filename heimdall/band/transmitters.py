@@ -219,7 +219,7 @@ def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
     All flags and warnings of its best fix apply. Any other applies if the affected fixes carry enough weight in the
     mean position, or cover enough of the time in which the transmitter is active.
     """
-    weights = {sighting: 1 / np.trace(sighting.estimate.covariance_m2) for sighting in group.used}
+    weights = {sighting: float(1 / np.trace(sighting.estimate.covariance_m2)) for sighting in group.used}
     weight, duration_s = sum(weights.values()), sum(sighting.emission.duration_s for sighting in group.sightings)
     of_weight: defaultdict[str, float] = defaultdict(float)
     of_time: defaultdict[str, float] = defaultdict(float)

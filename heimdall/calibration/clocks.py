@@ -4,7 +4,7 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 
 from heimdall.capture import Capture
 from heimdall.receivers.clock import Clock
@@ -12,8 +12,6 @@ from heimdall.receivers.listed import clock_of, listed
 from heimdall.receivers.table import read_clocks
 from heimdall.wire.job import Arrivals
 from heimdall.wire.text import abridged
-
-Job = TypeVar("Job", Capture, Arrivals)
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +38,7 @@ class Calibration:
         """
         return cls() if path is None else cls(read_clocks(Path(path)))
 
-    def correct(self, job: Job) -> Job:
+    def correct[Job: (Capture, Arrivals)](self, job: Job) -> Job:
         """Return a copy of the job, corrected for the errors of the calibrated clocks.
 
         Each clock's error is added to its receiver's `time_error_ns`, and its uncertainty to `time_sigma_ns`. IQ

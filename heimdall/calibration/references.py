@@ -128,7 +128,7 @@ def _blocks(capture: Capture, start_ns: int, place: Point) -> Iterator[Reference
     rate, ids = capture.sample_rate, [receiver.id for receiver in capture.receivers]
     margin = max(0, (capture.length - _ALIGNING_SAMPLES) // 2)
     base, lags = _clearest_alignment(capture.read(margin, min(margin + _ALIGNING_SAMPLES, capture.length)))
-    first, end = -lags.min(), capture.length - lags.max()
+    first, end = -int(lags.min()), capture.length - int(lags.max())
     length = min((end - first) // _BLOCKS, _BLOCK_SAMPLES[1])
     timing = Timing(bands="auto", max_lag_s=_FINE_LAG_SAMPLES / rate, time_sigma_ns=0)
     unstated = [Receiver(id=receiver.id, geolocation=receiver.geolocation) for receiver in capture.receivers]

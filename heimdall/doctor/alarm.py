@@ -16,7 +16,7 @@ async def examine_alarm(part: Part, connection: AbstractConnection, timeout_s: f
             await AlarmWatch(connection).unless_blocked(_publish_to_nobody(connection))
     except ResourceAlarm as alarm:
         return part.wrong("resource alarm", str(alarm), ALARM_CURE)
-    except (AMQPError, OSError):  # A missing permission or a silent broker is for other checks to report.
+    except AMQPError, OSError:  # A missing permission or a silent broker is for other checks to report.
         return None
     return None
 

@@ -1,6 +1,6 @@
 """Crop or pad the last axis to a fixed length, for spectrogram frames and for raw IQ samples."""
 
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 import numpy as np
 import numpy.typing as npt
@@ -8,7 +8,6 @@ import numpy.typing as npt
 Place = Literal["start", "centre"]
 PadMode = Literal["zeros", "reflect", "edge"]
 
-_Scalar = TypeVar("_Scalar", bound=np.generic)
 _NUMPY_MODE: Final[dict[PadMode, Literal["constant", "reflect", "edge"]]] = {
     "zeros": "constant",
     "reflect": "reflect",
@@ -27,7 +26,9 @@ def kept(available: int, length: int, place: Place) -> slice:
     return slice(first, first + min(available, length))
 
 
-def crop_or_pad(x: npt.NDArray[_Scalar], length: int, place: Place, pad_mode: PadMode) -> npt.NDArray[_Scalar]:
+def crop_or_pad[Scalar: np.generic](
+    x: npt.NDArray[Scalar], length: int, place: Place, pad_mode: PadMode
+) -> npt.NDArray[Scalar]:
     """Crop or pad the last axis to a length.
 
     `start` keeps the first elements and pads at the end. `centre` crops and pads both ends equally, with an odd element

@@ -33,7 +33,7 @@ _PART_SAMPLES: Final = 1 << 20
 """Number of samples converted at a time, summed over channels. It bounds the size of temporary arrays."""
 _CACHED_SAMPLES: Final = 1 << 15
 """Number of samples scaled at a time. They take 256 KiB, which fits into a CPU core's cache."""
-_SHORT_CODES: Final = frozenset(map(np.dtype, (np.int8, np.uint8, np.int16)))
+_SHORT_CODES: Final = frozenset({np.dtype(np.int8), np.dtype(np.uint8), np.dtype(np.int16)})
 """The common integer sample types, which have a fast path through `scale_codes`."""
 _FLOAT32_BITS: Final = 24
 _CF32: Final = Datatype.parse("cf32_le")

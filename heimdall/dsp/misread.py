@@ -42,8 +42,8 @@ def why_misread(body: bytes | memoryview, datatype: Datatype) -> str | None:
     """Return the cause and the cure if the bytes evidently are not of this datatype. Floats betray that as NaN."""
     if datatype.kind == "f" or len(body) < _FEWEST * datatype.sample_bytes:
         return None
-    codes = np.frombuffer(body, np.uint8, len(body) - len(body) % datatype.sample_bytes)
-    codes = codes.reshape(-1, datatype.sample_bytes)
+    whole_bytes = len(body) - len(body) % datatype.sample_bytes
+    codes = np.frombuffer(body, np.uint8, whole_bytes).reshape(-1, datatype.sample_bytes)
     if not _is_suspicious(_middle(codes, _GLANCE), datatype):
         return None
     cause = next(filter(None, (test(_middle(codes, _LOOK), datatype) for test in _TESTS)), None)

@@ -3,14 +3,12 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from heimdall.dsp.progress import report_progress
 
 Mapper = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
 """A callable with the signature of `map`, such as a thread pool's `map` method."""
-_Part = TypeVar("_Part")
-_Result = TypeVar("_Result")
 
 _MAPPER: Final[ContextVar[Mapper]] = ContextVar("mapper", default=map)
 
@@ -25,9 +23,9 @@ def mapping_parts(mapper: Mapper) -> Iterator[None]:
         _MAPPER.reset(token)
 
 
-def map_parts(
-    function: Callable[[_Part], _Result], parts: Sequence[_Part], progress: tuple[float, float] | None = None
-) -> list[_Result]:
+def map_parts[Part, Result](
+    function: Callable[[Part], Result], parts: Sequence[Part], progress: tuple[float, float] | None = None
+) -> list[Result]:
     """Apply a function to independent parts, in parallel if a thread pool has been set with `mapping_parts`.
 
     `progress` optionally gives the fractions of the overall work at which this step starts and ends.

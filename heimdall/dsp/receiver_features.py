@@ -71,7 +71,7 @@ class ReceiverFeatures:
     freq_offset_hz: npt.NDArray[np.float64]
     power_dbm: npt.NDArray[np.float64]
 
-    def of(self, rows: npt.NDArray[np.intp]) -> "ReceiverFeatures":
+    def of(self, rows: npt.NDArray[np.intp]) -> ReceiverFeatures:
         """Return the features of the receivers with the given indices."""
         return ReceiverFeatures(*(getattr(self, field.name)[rows] for field in fields(self)))
 

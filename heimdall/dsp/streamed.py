@@ -153,12 +153,12 @@ class StreamedSamples:
             _fill(out[row : row + len(alike)], alike, self.rate_hz)
         return out
 
-    def part(self, start: int, stop: int | None = None) -> "StreamedSamples":
+    def part(self, start: int, stop: int | None = None) -> StreamedSamples:
         """Return a lazy view of the samples from `start` to `stop`. The bounds are clipped like those of a slice."""
         start, stop, _ = slice(start, stop).indices(self.length)
         return replace(self.shifted([start] * len(self)), length=max(0, stop - start))
 
-    def shifted(self, samples: Sequence[float]) -> "StreamedSamples":
+    def shifted(self, samples: Sequence[float]) -> StreamedSamples:
         """Return a lazy view of the same length, in which receiver i starts `samples[i]` samples later."""
         streams = (
             replace(stream, first=stream.first + count * (stream.rate_hz / self.rate_hz))
@@ -166,15 +166,15 @@ class StreamedSamples:
         )
         return replace(self, streams=tuple(streams))
 
-    def rows(self, rows: Sequence[int]) -> "StreamedSamples":
+    def rows(self, rows: Sequence[int]) -> StreamedSamples:
         """Return a lazy view of the receivers with the given indices."""
         return replace(self, streams=tuple(self.streams[row] for row in rows))
 
-    def resampled(self, rate_hz: float) -> "StreamedSamples":
+    def resampled(self, rate_hz: float) -> StreamedSamples:
         """Return a lazy view of the same time span at another sample rate."""
         return replace(self, rate_hz=rate_hz, length=int((self.length - 1) * rate_hz / self.rate_hz) + 1)
 
-    def steadied(self, oscillators: Sequence[Oscillator]) -> "StreamedSamples":
+    def steadied(self, oscillators: Sequence[Oscillator]) -> StreamedSamples:
         """Return a lazy view that compensates each receiver's clock drift and tuning error."""
         streams = []
         for stream, (at, late, tuning_hz) in zip(self.streams, oscillators, strict=True):
@@ -187,7 +187,7 @@ class StreamedSamples:
             )
         return replace(self, streams=tuple(streams))
 
-    def pieces(self) -> Iterator["Piece"]:
+    def pieces(self) -> Iterator[Piece]:
         """Yield the underlying stored samples in chunks, without decoding them."""
         for row, (stream, *_) in _groups(self.streams):
             stored = stream.stored

@@ -58,14 +58,14 @@ def draw_all(evaluation: Evaluation, directory: Path) -> list[Path]:
     return [_save(figure, directory / name) for name, figure in pictures.items()]
 
 
-def _figure(width: float, height: float) -> "tuple[Figure, Axes]":
+def _figure(width: float, height: float) -> tuple[Figure, Axes]:
     from matplotlib.figure import Figure  # noqa: PLC0415 - an extra
 
     figure = Figure(figsize=(width, height), layout="constrained")
     return figure, figure.add_subplot()
 
 
-def _save(figure: "Figure", path: Path) -> Path:
+def _save(figure: Figure, path: Path) -> Path:
     try:
         figure.savefig(path, dpi=100)
     except OSError as error:
@@ -73,7 +73,7 @@ def _save(figure: "Figure", path: Path) -> Path:
     return path
 
 
-def _errors(evaluation: Evaluation) -> "Figure":
+def _errors(evaluation: Evaluation) -> Figure:
     figure, axes = _figure(7, 4.2)
     error_m = np.sort(evaluation.scores.error_m)
     axes.plot(error_m, np.arange(1, error_m.size + 1) / error_m.size, color=_FIX, linewidth=2)
@@ -88,7 +88,7 @@ def _errors(evaluation: Evaluation) -> "Figure":
     return figure
 
 
-def _pit(evaluation: Evaluation) -> "Figure":
+def _pit(evaluation: Evaluation) -> Figure:
     figure, axes = _figure(7, 4.2)
     pit = evaluation.scores.pit
     counts, edges = np.histogram(pit, _PIT_BINS, (0.0, 1.0))
@@ -99,7 +99,7 @@ def _pit(evaluation: Evaluation) -> "Figure":
     return figure
 
 
-def _error_map(evaluation: Evaluation) -> "Figure":
+def _error_map(evaluation: Evaluation) -> Figure:
     figure, axes = _figure(8, 7.5)
     truth, fix = _places(evaluation)
     error_m = evaluation.scores.error_m
@@ -111,7 +111,7 @@ def _error_map(evaluation: Evaluation) -> "Figure":
     return figure
 
 
-def _ellipse_map(evaluation: Evaluation) -> "Figure":
+def _ellipse_map(evaluation: Evaluation) -> Figure:
     figure, axes = _figure(8, 7.5)
     truth, fix = _places(evaluation)
     held = evaluation.scores.covered(_ELLIPSE)
@@ -126,7 +126,7 @@ def _ellipse_map(evaluation: Evaluation) -> "Figure":
     return figure
 
 
-def _draw_lines(axes: "Axes", lines: Array, colour: str, width: float) -> None:
+def _draw_lines(axes: Axes, lines: Array, colour: str, width: float) -> None:
     """Draw lines of shape (lines, points, 2) as one matplotlib artist. An artist per line would take half a minute."""
     from matplotlib.collections import LineCollection  # noqa: PLC0415 - an extra
 
@@ -148,7 +148,7 @@ def _places(evaluation: Evaluation) -> tuple[Array, Array]:
     return truth_m, truth_m - evaluation.scores.offset_m
 
 
-def _finish(axes: "Axes", title: str, truth_m: Array) -> None:
+def _finish(axes: Axes, title: str, truth_m: Array) -> None:
     low, high = truth_m.min(axis=0), truth_m.max(axis=0)
     margin = 0.15 * float((high - low).max()) + 1.0
     axes.set(xlim=(low[0] - margin, high[0] + margin), ylim=(low[1] - margin, high[1] + margin))

@@ -184,7 +184,7 @@ class Aligned:
             samples=samples,
             sample_rate=rate,
             center_frequency=centre_hz,
-            receivers=tuple(map(_late_by, self.receivers, late_ns)),
+            receivers=tuple(map(_late_by, self.receivers, late_ns, strict=True)),
             capture_time=write_instant(start_ns, self.title),
             transmitter=retuned(self.transmitter, shift_hz),
         )

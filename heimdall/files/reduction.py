@@ -306,7 +306,7 @@ def _as_16_bits(capture: Capture) -> tuple[Capture, str] | None:
             return None
         gains = np.where(fits, 1.0, _LARGEST / np.where(fits, 1.0, peaks.astype(np.float64)))
         values = (values * gains[:, np.newaxis]).astype(np.float32)
-        receivers = tuple(map(_amplified, receivers, gains))
+        receivers = tuple(map(_amplified, receivers, gains, strict=True))
         words = "converting to 16-bit samples, scaled to use the full range"
     samples = np.clip(values, -1.0, _LARGEST).astype(np.float32, copy=False).view(np.complex64)
     return replace(capture, samples=samples, datatype="ci16_le", channels=None, receivers=receivers), words

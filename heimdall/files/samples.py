@@ -121,7 +121,7 @@ class Spool:
         self._lock = Lock()
         weakref.finalize(self, self.file.close)
 
-    def append(self, pieces: Iterable[bytes], title: str) -> "HeldBytes":
+    def append(self, pieces: Iterable[bytes], title: str) -> HeldBytes:
         """Append data to the spool, and return a view of the appended bytes.
 
         Raises:
@@ -324,7 +324,7 @@ def as_array(samples: Samples, first: int, count: int) -> NDArray[np.complex64]:
     return out
 
 
-def implausible(samples: NDArray[np.complex64] | bytes, datatype: str, title: str) -> str | None:
+def implausible(samples: NDArray[np.complexfloating] | bytes, datatype: str, title: str) -> str | None:
     """Return a warning with the likely cause if floating-point samples are not finite or far above full scale."""
     if not isinstance(samples, bytes):
         values = samples.view(np.float32) if samples.flags.c_contiguous else np.abs(samples)

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from heimdall.capture import checked_metadata
 from heimdall.errors import CaptureError
@@ -39,7 +39,6 @@ from heimdall.wire.transmitter import Transmitter
 Opener = Callable[[Path, ReadOptions], Sequence[StoredCapture | Aligned]]
 Source = StoredCapture | Aligned
 """A recording with one or more receivers."""
-AnySource = TypeVar("AnySource", bound=Source)
 _LOOKED_AT: Final = 4096
 _PREFIXES: Final = {"k": 1e3, "M": 1e6, "G": 1e9}
 _NARROWEST_BAND_HZ: Final = 45.0
@@ -181,7 +180,7 @@ def open_sources(path: Path, options: ReadOptions) -> list[Source]:
     return all_with_options([_with_level_note(source) for source in opener(path)(path, options)], options)
 
 
-def all_with_options(sources: Sequence[AnySource], options: ReadOptions) -> list[AnySource]:
+def all_with_options[AnySource: Source](sources: Sequence[AnySource], options: ReadOptions) -> list[AnySource]:
     """Apply the user's information about the transmitter, such as its band, to each recording.
 
     A recording that lacks the requested band is skipped with a message, provided that it is only an extra time span in
@@ -200,7 +199,7 @@ def all_with_options(sources: Sequence[AnySource], options: ReadOptions) -> list
     return kept
 
 
-def with_options(source: AnySource, options: ReadOptions) -> AnySource:
+def with_options[AnySource: Source](source: AnySource, options: ReadOptions) -> AnySource:
     """Apply the user's information about the transmitter, such as its band, to a source.
 
     Raises:

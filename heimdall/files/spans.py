@@ -54,7 +54,7 @@ class Rest(NamedTuple):
         """The length of the interval, in nanoseconds."""
         return self.end_ns - self.start_ns
 
-    def without(self, spans: Iterable[Span]) -> list["Rest"]:
+    def without(self, spans: Iterable[Span]) -> list[Rest]:
         """Remove the given spans from this interval, and return the remaining parts, except for short fragments."""
         cuts_ns = sorted(edge_ns for span in spans for edge_ns in (span.start_ns, span.end_ns))
         edges_ns = [self.start_ns, *cuts_ns, self.end_ns]

@@ -44,7 +44,7 @@ class Bodies:
         return self._reserved.total() + self._spare_bytes
 
     @contextmanager
-    def reading(self, request: Request, caller: str, patience_s: float) -> Iterator["Body"]:
+    def reading(self, request: Request, caller: str, patience_s: float) -> Iterator[Body]:
         """Yield a reader for a request's body. It counts towards the limits until the block ends, or it is spare.
 
         Args:
@@ -92,7 +92,7 @@ class Bodies:
         self._reserved[caller] -= size
         self._grant()
 
-    def keep_spare(self, body: "Body", drop: Callable[[], None]) -> None:
+    def keep_spare(self, body: Body, drop: Callable[[], None]) -> None:
         """Count a body as spare from now on. `drop` must free it."""
         if body not in self._spare:
             self._spare[body] = drop
@@ -109,7 +109,7 @@ class Bodies:
             self._forget_spare(body)
             drop()
 
-    def _forget_spare(self, body: "Body") -> None:
+    def _forget_spare(self, body: Body) -> None:
         if self._spare.pop(body, None):
             self._spare_bytes -= body.length
 

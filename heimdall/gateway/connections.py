@@ -108,7 +108,7 @@ class Connections:
         """Number of open connections."""
         return len(self._served) + len(self._queued)
 
-    def opened(self, connection: "_Connection") -> None:
+    def opened(self, connection: _Connection) -> None:
         """Serve or queue a new connection; abort it if the queue is full."""
         if len(self._queued) >= self._most_queued:
             connection.cut("full")
@@ -118,19 +118,19 @@ class Connections:
         if connection in self._queued:
             connection.transport.pause_reading()
 
-    def mark_busy(self, connection: "_Connection") -> None:
+    def mark_busy(self, connection: _Connection) -> None:
         """Note that a connection has sent a complete request."""
         self._incomplete.pop(connection, None)
         self._between_requests.pop(connection, None)
 
-    def mark_idle(self, connection: "_Connection", *, between: bool) -> None:
+    def mark_idle(self, connection: _Connection, *, between: bool) -> None:
         """Note that a connection is idle: waiting for a request's data, or between two requests."""
         self.mark_busy(connection)
         if connection in self._served:
             idle = self._between_requests if between else self._incomplete
             idle[connection] = connection.loop.time()
 
-    def closed(self, connection: "_Connection") -> None:
+    def closed(self, connection: _Connection) -> None:
         """Remove a connection that is closed or about to close."""
         self.mark_busy(connection)
         self._queued.pop(connection, None)
@@ -141,7 +141,7 @@ class Connections:
         """Count an aborted connection."""
         self._metrics.cut.labels(why).inc()
 
-    def warn_of_slow_upload(self, connection: "_Connection", detail: str) -> None:
+    def warn_of_slow_upload(self, connection: _Connection, detail: str) -> None:
         """Log that an upload was too slow, unless another one was logged recently."""
         if (now := connection.loop.time()) >= self._warned_at + _WARN_EVERY_S:
             self._warned_at = now
@@ -196,7 +196,7 @@ class _Connection(HttpToolsProtocol):
         self.transport.resume_reading()
         self._await_request()
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | bytearray) -> None:
         if self._refused:
             self._head += len(data)
             if self._head > _DISCARDED_BYTES:
@@ -255,7 +255,7 @@ class _Connection(HttpToolsProtocol):
         """The progress that renews the time limit."""
         return max(_PROGRESS_BYTES, self._body // _HELD_PER_PROGRESS)
 
-    def _parse(self, data: bytes) -> bytes:
+    def _parse(self, data: bytes | bytearray) -> bytes:
         """Feed data to the HTTP parser, and return any bytes that must be parsed again.
 
         A server may ignore the `Upgrade` header (RFC 9110, 7.8), which Java clients send to offer HTTP/2. httptools

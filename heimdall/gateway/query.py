@@ -121,7 +121,7 @@ class JobQuery(BaseModel):
     )
 
     @classmethod
-    def of(cls, query: bytes) -> "JobQuery":
+    def of(cls, query: bytes) -> JobQuery:
         """Parse the query of a request's URL.
 
         Raises:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import orjson
 from fastapi import Request, Response
@@ -36,7 +36,6 @@ from heimdall.support.tasks import cancel_all
 from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, REFUSED_HEADER
 from heimdall.wire.validation import explain
 
-Value = TypeVar("Value")
 _CONNECT_S: Final = FirstConnection(3.0)
 _LISTINGS_AT_ONCE: Final = 8
 """Each listing holds some megabytes while it is read. More at once would only compete for the one event loop."""
@@ -263,7 +262,7 @@ def _answer(reply: RawReply) -> Response:
     return outcome_response(reply.body, reply.content_type, code)
 
 
-async def unless_gone(request: Request, wanted: Coroutine[Any, Any, Value]) -> Value:
+async def unless_gone[Value](request: Request, wanted: Coroutine[Any, Any, Value]) -> Value:
     """Await a coroutine, but cancel it if the client disconnects.
 
     Raises:

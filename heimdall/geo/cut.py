@@ -86,7 +86,7 @@ def enclosing_box(boxes: Sequence[list[float]], longitude_deg: float) -> list[fl
     """
     wests, souths, easts, norths = zip(*boxes, strict=True)
     south, north = min(souths), max(norths)
-    if not any(map(operator.gt, wests, easts)):
+    if not any(map(operator.gt, wests, easts, strict=True)):
         return [min(wests), south, max(easts), north]
     if any((west, east) == (-_HALF_TURN_DEG, _HALF_TURN_DEG) for west, _, east, _ in boxes):
         return [-_HALF_TURN_DEG, south, _HALF_TURN_DEG, north]

@@ -67,7 +67,7 @@ def feature_collections(
     if not len(identities) == len(latitude_deg) == len(longitude_deg) == len(ellipses):
         raise ValueError("identities, positions and ellipses differ in number")
     drawn = list(map(_largest_first, ellipses))
-    rings = list(map(_rings, latitude_deg, map(wrap_longitude, longitude_deg), drawn, every or repeat(1)))
+    rings = list(map(_rings, latitude_deg, map(wrap_longitude, longitude_deg), drawn, every or repeat(1), strict=False))
     if not rings:
         return []
     shapes = iter(outlines([ring for of_fix in rings for ring in of_fix]))

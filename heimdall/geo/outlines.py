@@ -22,7 +22,7 @@ Outline = tuple[dict[str, Any], list[float]]
 def outlines(rings: Sequence[Ring]) -> list[Outline]:
     """Return the GeoJSON geometry and bounding box of each ring. At least one ring is required."""
     points = ellipse_rings(rings)
-    return list(map(_outline, rings, points[:, np.newaxis], bounding_boxes(points).tolist()))
+    return list(map(_outline, rings, points[:, np.newaxis], bounding_boxes(points).tolist(), strict=True))
 
 
 def _outline(ring: Ring, points: NDArray[np.float64], box: list[float]) -> Outline:

@@ -57,7 +57,8 @@ MEAN_RADIUS_M: Final = SEMI_MAJOR_AXIS_M * (1 - FLATTENING / 3)
 
 def refractive_index(height_m: ArrayLike, other_height_m: ArrayLike) -> NDArray[np.float64]:
     """Return the effective refractive index of air for a path between two heights."""
-    typical_m = np.minimum(height_m, other_height_m) + CLIMB_SHARE * np.abs(np.subtract(height_m, other_height_m))
+    one_m, other_m = np.asarray(height_m), np.asarray(other_height_m)
+    typical_m = np.minimum(one_m, other_m) + CLIMB_SHARE * np.abs(one_m - other_m)
     return np.asarray(1 + SEA_LEVEL_REFRACTIVITY * np.exp(-np.maximum(typical_m, LOWEST_AIR_M) / SCALE_HEIGHT_M))
 
 
@@ -85,7 +86,7 @@ def path_length_m(
     sine = np.minimum(np.linalg.norm(start - end, axis=-1) / 2, 1.0)
     half_turns = np.arcsin(sine) / np.pi
     start_m, end_m = _heights_m(transmitter, receiver, propagation)
-    legs = {"ground": np.inf, "line_of_sight": 1, "sky": 2 * np.asarray(hops)}[propagation]
+    legs = 2 * np.asarray(hops) if propagation == "sky" else {"ground": np.inf, "line_of_sight": 1}[propagation]
     rise_m = (start_m - end_m) * (legs if propagation == "sky" else 1)
     bent = np.sinc(half_turns / legs) / np.sinc(half_turns)
     level_m2 = bent**2 * (chord_m + 2 * start_m * sine) * (chord_m + 2 * end_m * sine)

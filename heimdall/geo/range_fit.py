@@ -132,7 +132,7 @@ class _Paths(NamedTuple):
     measured_m: Floats
 
     @classmethod
-    def of(cls, ranges: Ranges) -> "_Paths":
+    def of(cls, ranges: Ranges) -> _Paths:
         at_fix_m = np.hypot(np.hypot(*ranges.sites_m.T), ranges.rises_m)
         return cls(ranges.sites_m, _on_sphere_m(ranges.sites_m), ranges.rises_m, at_fix_m + ranges.residuals_m)
 
@@ -179,7 +179,7 @@ class _Equations(NamedTuple):
     measured_m: Floats
 
     @classmethod
-    def of(cls, problem: Problem) -> "_Equations":
+    def of(cls, problem: Problem) -> _Equations:
         ranges, hypotheses, reach_m = problem
         centre_m, radius_m = ranges.centre_m, ranges.radius_m
         east_m, north_m, lifts_m, lift_sigmas_m, are_pinned = np.array(

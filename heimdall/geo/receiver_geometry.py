@@ -108,7 +108,7 @@ def azimuthal_gap_deg(units: Pairs) -> float | None:
     azimuths = sorted(starmap(math.atan2, units))
     if not azimuths:
         return None
-    return min(math.degrees(max(map(sub, [*azimuths[1:], azimuths[0] + math.tau], azimuths))), _TURN_DEG)
+    return min(math.degrees(max(map(sub, [*azimuths[1:], azimuths[0] + math.tau], azimuths, strict=True))), _TURN_DEG)
 
 
 def second_position(

@@ -25,7 +25,7 @@ NEAR_LATITUDE_DEG = 70.0
 
 
 @cache
-def _geod() -> "Geod":
+def _geod() -> Geod:
     from pyproj import Geod  # noqa: PLC0415 - slow to import, and most commands use only the closed formulas here
 
     return Geod(a=SEMI_MAJOR_AXIS_M, f=FLATTENING)
@@ -103,8 +103,9 @@ def enu_to_wgs84(
     Returns:
         Latitude and longitude in degrees, float64 of the broadcast shape; longitude in [-180, 180).
     """
+    east, north = np.asarray(east_m), np.asarray(north_m)
     latitude, longitude, azimuth_deg, length_m = np.broadcast_arrays(
-        latitude_deg, longitude_deg, np.degrees(np.arctan2(east_m, north_m)), np.hypot(east_m, north_m)
+        latitude_deg, longitude_deg, np.degrees(np.arctan2(east, north)), np.hypot(east, north)
     )
     moved_longitude, moved_latitude, _ = _geod().fwd(
         longitude, latitude, azimuth_deg, length_m, return_back_azimuth=False

@@ -58,7 +58,7 @@ def read_json_iq(body: bytes) -> JsonIq | None:
         shapes = _shapes(text, is_batch=is_batch)
         array: Any = simdjson.Parser().parse(text)
         numbers = np.frombuffer(array.as_buffer(of_type="d"), np.float64)
-    except (ValueError, TypeError, RuntimeError):
+    except ValueError, TypeError, RuntimeError:
         return None
     if len(numbers) != 2 * sum(map(prod, shapes)) or not _is_read_alike(text, numbers):
         return None

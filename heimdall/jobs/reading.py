@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import lru_cache
 from itertools import chain
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import orjson
@@ -62,7 +62,6 @@ _receiver_values: Final = attrgetter(
 _IQ_KEYS: Final = ("iq_data", "iq_samples")
 _MOST_VALUES: Final = 10_000
 """Limit on the values of a JSON job besides its IQ. A valid job with the most receivers has about 1,000."""
-Model = TypeVar("Model", SigmfMetadata, JsonJob, Arrivals)
 _ADAPTERS: Final = {model: TypeAdapter[Any](model) for model in (SigmfMetadata, JsonJob, Arrivals)}
 
 
@@ -273,7 +272,7 @@ def _with_known_global(document: Any) -> Any:
     try:
         text = orjson.dumps(document["global"])
         return document | {"global": _known_global(text)} if len(text) <= MAX_KNOWN_BYTES else document
-    except (TypeError, KeyError, ValidationError):
+    except TypeError, KeyError, ValidationError:
         return document
 
 
@@ -282,7 +281,7 @@ def _known_global(text: bytes) -> SigmfGlobal:
     return SigmfGlobal.model_validate(orjson.loads(text))
 
 
-def _validate(model: type[Model], document: Any) -> Model:
+def _validate[Model: (SigmfMetadata, JsonJob, Arrivals)](model: type[Model], document: Any) -> Model:
     try:
         return model.model_validate(document)
     except ValidationError as error:

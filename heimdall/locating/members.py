@@ -64,7 +64,7 @@ class Members(FixMembers, total=False):
     source: str
     pooled: int
     sample: int
-    predictions: list["Members"]
+    predictions: list[Members]
     total_time_ms: float
     samples_per_second: float
     inference_time_ms: float

@@ -135,7 +135,7 @@ class Run:
             for index, (rows, clipped) in enumerate(map(self.decoded.__getitem__, self.samples))
         ]
 
-    def part(self, rows: Iterable[int]) -> "Run":
+    def part(self, rows: Iterable[int]) -> Run:
         """Return an inference batch with only the given rows, whose features must already have been computed."""
         kept = list(rows)
         if len(kept) == len(self.samples):
@@ -143,7 +143,7 @@ class Run:
         tensors = {name: tensor[kept] for name, tensor in self.tensors.items()}
         return Run(self.model, [self.samples[row] for row in kept], tensors, self.decoded)
 
-    def without_errors(self) -> "Run":
+    def without_errors(self) -> Run:
         """Return an inference batch with only the items whose features were computed successfully."""
         return self.part(row for row, sample in enumerate(self.samples) if sample in self.decoded)
 

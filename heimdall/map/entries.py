@@ -2,7 +2,7 @@
 
 from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from heimdall.amqp.subscriber import RawEvent
 from heimdall.wire.problems import Problem
@@ -26,8 +26,6 @@ class Published(Protocol):
     seen_s: float
 
 
-Entry = TypeVar("Entry", bound=Published)
-Key = TypeVar("Key")
 Named = tuple[str | None, str | None]
 """A table key of the form (publisher, name)."""
 
@@ -93,7 +91,7 @@ class PlacedReceiver:
     seen_s: float
 
 
-def refresh(table: OrderedDict[Key, Entry], key: Key, limit: int) -> None:
+def refresh[Key, Entry: Published](table: OrderedDict[Key, Entry], key: Key, limit: int) -> None:
     """Mark an entry as the most recently updated in its table.
 
     If the table is full, evict the oldest entry of the publisher that has the most entries.
@@ -104,7 +102,7 @@ def refresh(table: OrderedDict[Key, Entry], key: Key, limit: int) -> None:
         del table[next(key for key, entry in table.items() if entry.owner == most)]
 
 
-def forget(table: OrderedDict[Key, Entry], before_s: float) -> int:
+def forget[Key, Entry: Published](table: OrderedDict[Key, Entry], before_s: float) -> int:
     """Remove the entries that were last updated before `before_s`, and return how many were removed."""
     gone = 0
     while table and next(iter(table.values())).seen_s < before_s:

@@ -238,7 +238,7 @@ def _heading_of(raw: RawEvent) -> tuple[Named, ModelReference] | None:
     try:
         event = orjson.loads(raw.body)  # pydantic parses far more slowly.
         data = _Source.model_validate(event["data"], extra="ignore")
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return None
     return (data.publisher, data.session_id), data.model
 

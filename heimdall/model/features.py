@@ -41,7 +41,7 @@ from heimdall.model.receiver_columns import GroupArrivals, ReceiverColumns
 from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows, RowAssigner, dead_channels
 from heimdall.support.job_errors import MalformedIq, NoCommonSignal, NonFiniteIq, ReceiverMismatch
 
-Tensors = dict[str, NDArray[np.generic]]
+Tensors = dict[str, NDArray[Any]]
 
 FEATURES_VERSION: Final = 8
 """Version of the feature computation, on which cached outputs and golden vectors depend.

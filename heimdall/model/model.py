@@ -4,7 +4,7 @@ import base64
 import binascii
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Self
+from typing import Any, Self
 
 import numpy as np
 import orjson
@@ -21,7 +21,7 @@ from heimdall.model.outputs import Estimates, check_components, read_outputs
 from heimdall.model.receiver_rows import Item
 from heimdall.model.session import OnnxSession
 
-Outputs = dict[str, NDArray[np.generic]]
+Outputs = dict[str, NDArray[Any]]
 
 
 @dataclass(frozen=True, eq=False, slots=True)

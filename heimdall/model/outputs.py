@@ -91,7 +91,7 @@ def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tu
     for place, spread, confidence, origin in zip(places, spreads, confidences, origins, strict=True):
         latitude, longitude = _position(position, place, origin or (0.0, 0.0))
         fixes.append(Estimate(latitude, longitude, _covariance(position, uncertainty, spread, latitude), confidence))
-    return Estimates(fixes, tuple(map(_fault, places, fixes)))
+    return Estimates(fixes, tuple(map(_fault, places, fixes, strict=True)))
 
 
 def read_second_position(contract: ModelContract, row: Outputs, origin: tuple[float, float] | None) -> Estimate | None:

@@ -43,7 +43,7 @@ class ReceiverRows:
     faulty: tuple[tuple[str, str], ...] = ()
 
     @classmethod
-    def from_json(cls, fields: Mapping[str, Any]) -> "ReceiverRows":
+    def from_json(cls, fields: Mapping[str, Any]) -> ReceiverRows:
         """Rebuild an assignment from its JSON form, in which every tuple is a list."""
         ignored, faulty = (tuple((name, reason) for name, reason in fields[key]) for key in ("ignored", "faulty"))
         origin = fields["origin"] and tuple(fields["origin"])
@@ -53,7 +53,7 @@ class ReceiverRows:
         """Return the fields that `from_json` takes."""
         return {name: getattr(self, name) for name in self.__match_args__}
 
-    def blaming(self, receivers: Sequence[Receiver], channels: Sequence[int]) -> "ReceiverRows":
+    def blaming(self, receivers: Sequence[Receiver], channels: Sequence[int]) -> ReceiverRows:
         """Return the assignment with these ignored channels marked as faulty."""
         if not channels:
             return self
@@ -272,7 +272,7 @@ class ItemGroup:
         return self.rows[np.isin(self.channels, item.rows.silent)]
 
     @classmethod
-    def of(cls, items: Sequence[Item], level: Level) -> "ItemGroup":
+    def of(cls, items: Sequence[Item], level: Level) -> ItemGroup:
         """Build a group from one or more items with the same layout.
 
         Raises:

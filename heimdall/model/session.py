@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress, product
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import numpy as np
 import onnxruntime as ort
@@ -38,8 +38,6 @@ _PLACE_IN_SOURCE: Final = re.compile(
 """Matches the C++ file, signature and template arguments in an ONNX Runtime error, which often dwarf the reason."""
 _RUN_OPTIONS: Final[ContextVar[ort.RunOptions | None]] = ContextVar("run_options", default=None)
 
-ResultT = TypeVar("ResultT")
-
 
 @dataclass(frozen=True, slots=True)
 class SessionOptions:
@@ -64,7 +62,7 @@ class Interrupter:
     def __init__(self) -> None:
         self._options = ort.RunOptions()
 
-    def call(self, work: Callable[[], ResultT]) -> ResultT:
+    def call[ResultT](self, work: Callable[[], ResultT]) -> ResultT:
         """Call `work` in this thread, so that `interrupt` can abort the ONNX runs that it starts."""
         token = _RUN_OPTIONS.set(self._options)
         try:

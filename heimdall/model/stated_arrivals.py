@@ -63,8 +63,8 @@ def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[f
     heard = [1.0] * len(channels)
     apart_m = separations_m(receivers)
     differences_m = map(abs, starmap(sub, combinations([delay / _NS_PER_M for delay in delay_ns], 2)))
-    if any(map(gt, differences_m, apart_m)):
-        errors_ns = list(map(math.hypot, sigma_ns, clock_ns))
+    if any(map(gt, differences_m, apart_m, strict=True)):
+        errors_ns = list(map(math.hypot, sigma_ns, clock_ns, strict=True))
         for index in _left_out(capture, delay_ns, errors_ns, apart_m):
             # A huge sigma makes the timestamp harmless even for a model that does not read `arrival_heard`.
             heard[index], sigma_ns[index] = 0.0, max(apart_m) * _NS_PER_M + ECHO_NS

@@ -103,7 +103,7 @@ class Pool:
                     self._by_job_id.popitem(last=False)
             return self._by_job_id[key]
 
-    def _source(self, name: str | None) -> "_Source":
+    def _source(self, name: str | None) -> _Source:
         source = self._sources.setdefault(name, _Source())
         self._sources.move_to_end(name)
         if len(self._sources) > self._most_sources:
@@ -129,7 +129,7 @@ class _Suspicion(NamedTuple):
     before: PooledTimes
     log_odds: float = 0.0
 
-    def after(self, previous: Packet, packet: Packet, outlier_share: float) -> "_Suspicion":
+    def after(self, previous: Packet, packet: Packet, outlier_share: float) -> _Suspicion:
         log_odds = log_odds_of_move(self.before, packet, outlier_share)
         if min(self.log_odds, log_odds) > 0:
             # Outliers do not repeat themselves, so it adds to the evidence if two deviating packets agree.

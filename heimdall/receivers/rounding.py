@@ -7,10 +7,10 @@ import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
-from numpy.typing import ArrayLike, NDArray
+from numpy.typing import NDArray
 
 from heimdall.geo.local_frame import is_local
 from heimdall.geo.paths import METRES_PER_NS
@@ -199,9 +199,9 @@ def _step(values: frozenset[float], precision: float, coarsest: float) -> float:
     return digit if (precision / digit) ** len(values) <= _BY_CHANCE else min(precision, coarsest)
 
 
-def _fit(values: Collection[float], divisors: ArrayLike, digit: float) -> NDArray[np.bool_]:
+def _fit(values: Collection[float], divisors: NDArray[Any] | float, digit: float) -> NDArray[np.bool_]:
     """Return for each divisor whether all values are multiples of its inverse, to within half of their last digit."""
-    parts = np.multiply.outer(list(values), divisors)
+    parts = np.multiply.outer(np.array(list(values)), divisors)
     return np.asarray((np.abs(parts - parts.round()) <= np.multiply(divisors, _HALF * digit)).all(axis=0))
 
 

@@ -188,5 +188,5 @@ def _explained() -> Iterator[None]:
         raise ReceiverLost(REFERRAL if "Location" in error.response.headers else refused) from None
     except OSError as error:
         raise ReceiverLost(f"it cannot be reached: {error.strerror or 'the connection has ended'}") from None
-    except (HTTPException, WebSocketException, ValueError):
+    except HTTPException, WebSocketException, ValueError:
         raise ReceiverLost("it does not seem to be a KiwiSDR") from None

@@ -81,7 +81,7 @@ class Reception:
         present: which of the network's receivers took part (all receivers of the network).
     """
 
-    codes: npt.NDArray[np.signedinteger[npt.NBitBase]]
+    codes: npt.NDArray[np.signedinteger]
     full_scale_dbm: Array
     present: npt.NDArray[np.bool_]
 
@@ -122,9 +122,7 @@ def automatic_full_scale_dbm(received_dbm: Array) -> Array:
     return np.maximum(wanted, MIN_FULL_SCALE_DBM)
 
 
-def quantised(
-    antenna: Complex, full_scale_dbm: Array, datatype: Datatype
-) -> npt.NDArray[np.signedinteger[npt.NBitBase]]:
+def quantised(antenna: Complex, full_scale_dbm: Array, datatype: Datatype) -> npt.NDArray[np.signedinteger]:
     """Quantise antenna signals, whose |x|² is in mW, to integer I and Q of shape (receivers, samples, 2)."""
     scale, dtype = _FULL_SCALE[datatype]
     relative = antenna * 10.0 ** (-full_scale_dbm[:, np.newaxis] / 20.0)

@@ -63,7 +63,7 @@ def surface(normal: Symbol) -> Symbol:
 def horizontal(normal: Symbol) -> Symbol:
     """Return the local east and north unit vectors, as the rows of a matrix."""
     east = unit(normal.take([1, 0, 2]) * column(-1, 1, 0))
-    north = unit(column(0, 0, 1) - normal * normal.take([2]))
+    north = unit(normal.of(column(0, 0, 1)) - normal * normal.take([2]))
     return concat(east, north).reshape(0, 0, 2, 3)
 
 
@@ -140,7 +140,7 @@ class Paths:
     index: Symbol
 
     @classmethod
-    def to(cls, normals: Symbol, altitude: Symbol, height: Symbol, straight: Symbol, sky: Symbol) -> "Paths":
+    def to(cls, normals: Symbol, altitude: Symbol, height: Symbol, straight: Symbol, sky: Symbol) -> Paths:
         """Create the paths to the receivers.
 
         `straight` (line of sight) and `sky` are flags with the value 1 or 0. Both are 0 for a ground wave.

@@ -23,11 +23,11 @@ class Field:
     def __init__(self, size: int = 1) -> None:
         self.size = size
 
-    def __set_name__(self, owner: type["Record"], name: str) -> None:
+    def __set_name__(self, owner: type[Record], name: str) -> None:
         self.name, self.rows = name, range(owner.size, owner.size + self.size)
         owner.fields, owner.size = (*owner.fields, self), self.rows.stop
 
-    def __get__(self, record: "Record", owner: type["Record"]) -> Symbol:
+    def __get__(self, record: Record, owner: type[Record]) -> Symbol:
         return record.packed.take(self.rows)
 
 

@@ -84,91 +84,91 @@ class Symbol:
 
     __array_ufunc__ = None  # Makes numpy leave `array * symbol` to this class.
 
-    def op(self, kind: str, *others: "Operand", **attributes: Any) -> "Symbol":
+    def op(self, kind: str, *others: Operand, **attributes: Any) -> Symbol:
         """Add an ONNX node of type `kind`, with this tensor as its first input."""
         return Symbol(self.graph, self.graph(kind, self.name, *(self.of(other).name for other in others), **attributes))
 
-    def of(self, value: "Operand", dtype: Any = np.float64) -> "Symbol":
+    def of(self, value: Operand, dtype: Any = np.float64) -> Symbol:
         """Convert a number or array to a constant in this graph. A symbol is returned unchanged."""
         return value if isinstance(value, Symbol) else Symbol(self.graph, self.graph.constant(value, dtype))
 
-    def integers(self, values: Any) -> "Symbol":
+    def integers(self, values: Any) -> Symbol:
         """Return an int64 constant in this graph."""
         return self.of(values, np.int64)
 
-    def __add__(self, other: "Operand") -> "Symbol":
+    def __add__(self, other: Operand) -> Symbol:
         return self.op("Add", other)
 
-    def __sub__(self, other: "Operand") -> "Symbol":
+    def __sub__(self, other: Operand) -> Symbol:
         return self.op("Sub", other)
 
-    def __rsub__(self, other: "Operand") -> "Symbol":
+    def __rsub__(self, other: Operand) -> Symbol:
         return self.of(other) - self
 
-    def __mul__(self, other: "Operand") -> "Symbol":
+    def __mul__(self, other: Operand) -> Symbol:
         return self.op("Mul", other)
 
-    def __truediv__(self, other: "Operand") -> "Symbol":
+    def __truediv__(self, other: Operand) -> Symbol:
         return self.op("Div", other)
 
-    def __rtruediv__(self, other: "Operand") -> "Symbol":
+    def __rtruediv__(self, other: Operand) -> Symbol:
         return self.of(other) / self
 
-    def __matmul__(self, other: "Operand") -> "Symbol":
+    def __matmul__(self, other: Operand) -> Symbol:
         return self.op("MatMul", other)
 
-    def __lt__(self, other: "Symbol | float") -> "Symbol":
+    def __lt__(self, other: Symbol | float) -> Symbol:
         return self.op("Less", other)
 
-    def __gt__(self, other: "Symbol | float") -> "Symbol":
+    def __gt__(self, other: Symbol | float) -> Symbol:
         return self.op("Greater", other)
 
-    def __and__(self, other: "Symbol") -> "Symbol":
+    def __and__(self, other: Symbol) -> Symbol:
         return self.op("And", other)
 
-    def __or__(self, other: "Symbol") -> "Symbol":
+    def __or__(self, other: Symbol) -> Symbol:
         return self.op("Or", other)
 
-    def __invert__(self) -> "Symbol":
+    def __invert__(self) -> Symbol:
         return self.op("Not")
 
-    def squared(self) -> "Symbol":
+    def squared(self) -> Symbol:
         """Return the element-wise square."""
         return self * self
 
-    def sqrt(self) -> "Symbol":
+    def sqrt(self) -> Symbol:
         """Return the element-wise square root."""
         return self.op("Sqrt")
 
-    def at_least(self, minimum: "Operand") -> "Symbol":
+    def at_least(self, minimum: Operand) -> Symbol:
         """Clamp from below."""
         return self.op("Max", minimum)
 
-    def at_most(self, maximum: "Operand") -> "Symbol":
+    def at_most(self, maximum: Operand) -> Symbol:
         """Clamp from above."""
         return self.op("Min", maximum)
 
-    def where(self, true: "Operand", false: "Operand") -> "Symbol":
+    def where(self, true: Operand, false: Operand) -> Symbol:
         """Select `true` where this boolean tensor is true, and `false` elsewhere."""
         return self.op("Where", true, false)
 
-    def double(self) -> "Symbol":
+    def double(self) -> Symbol:
         """Convert to float64."""
         return self.op("Cast", to=TensorProto.DOUBLE)
 
-    def single(self, kind: str) -> "Symbol":
+    def single(self, kind: str) -> Symbol:
         """Apply a function that ONNX Runtime has only in single precision."""
         return self.op("Cast", to=TensorProto.FLOAT).op(kind).double()
 
-    def any(self) -> "Symbol":
+    def any(self) -> Symbol:
         """Return a scalar that says whether any element of this boolean tensor is true."""
         return self.double().op("ReduceSum", keepdims=0) > 0.0
 
-    def sum(self, axis: int = -1) -> "Symbol":
+    def sum(self, axis: int = -1) -> Symbol:
         """Sum over an axis, and keep the axis."""
         return self.op("ReduceSum", self.integers([axis]))
 
-    def dot(self, other: "Operand") -> "Symbol":
+    def dot(self, other: Operand) -> Symbol:
         """Return the dot product of column vectors of shape (…, n, 1).
 
         The products are summed over the last two axes. This gives the same result as `sum(-2)`, but is ten times
@@ -176,35 +176,35 @@ class Symbol:
         """
         return (self * other).op("ReduceSum", self.integers([-2, -1]))
 
-    def norm2(self) -> "Symbol":
+    def norm2(self) -> Symbol:
         """Return the squared length of each column of a matrix with three rows."""
         return self.of(np.ones((1, 3))) @ self.squared()
 
-    def transposed(self) -> "Symbol":
+    def transposed(self) -> Symbol:
         """Swap the last two of four axes."""
         return self.permuted(0, 1, 3, 2)
 
-    def permuted(self, *axes: int) -> "Symbol":
+    def permuted(self, *axes: int) -> Symbol:
         """Reorder the axes."""
         # The reshape changes nothing, but keeps ONNX Runtime from fusing this with a product that follows. Versions
         # 1.22 to 1.25 would then not load the graph, because they have the fused product only in single precision.
         return self.op("Transpose", perm=list(axes)).reshape(*[0] * len(axes))
 
-    def reshape(self, *shape: int) -> "Symbol":
+    def reshape(self, *shape: int) -> Symbol:
         """Reshape the tensor. A size of 0 keeps that axis unchanged."""
         return self.op("Reshape", self.integers(shape))
 
-    def take(self, indices: Sequence[int], axis: int = -2) -> "Symbol":
+    def take(self, indices: Sequence[int], axis: int = -2) -> Symbol:
         """Select the given indices along an axis."""
         return self.op("Gather", self.integers(indices), axis=axis)
 
-    def split(self, *sizes: int, axis: int = -2) -> list["Symbol"]:
+    def split(self, *sizes: int, axis: int = -2) -> list[Symbol]:
         """Cut an axis into parts of these sizes."""
         names = [self.graph.name() for _ in sizes]
         self.graph.nodes.append(helper.make_node("Split", [self.name, self.integers(sizes).name], names, axis=axis))
         return [Symbol(self.graph, name) for name in names]
 
-    def largest(self, count: "Symbol") -> "Symbol":
+    def largest(self, count: Symbol) -> Symbol:
         """Return the indices of the `count` largest elements along the last axis."""
         names = [self.graph.name(), self.graph.name()]
         self.graph.nodes.append(helper.make_node("TopK", [self.name, count.name], names))

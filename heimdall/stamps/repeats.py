@@ -17,7 +17,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from dataclasses import dataclass, replace
 from itertools import chain, pairwise
 from operator import attrgetter
-from typing import Final, Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple
 
 from heimdall.stamps.receptions import APART_NS
 
@@ -89,7 +89,6 @@ class Heard(NamedTuple):
 
 Group = Sequence[Heard]
 """A group of table rows, sorted by line number."""
-AnyRow = TypeVar("AnyRow", Heard, tuple[int, list[str]])
 
 
 @dataclass(frozen=True, slots=True)
@@ -399,7 +398,9 @@ def _cut(rows: Group, rule: Rule) -> Sequence[Group]:
     return distribute(rows, part_of) if part else [rows]
 
 
-def distribute(rows: Sequence[AnyRow], part_of: Mapping[int, int]) -> list[list[AnyRow]]:
+def distribute[AnyRow: (Heard, tuple[int, list[str]])](
+    rows: Sequence[AnyRow], part_of: Mapping[int, int]
+) -> list[list[AnyRow]]:
     """Partition rows by `part_of`, which maps line numbers to parts. Unmapped rows join the nearest mapped line."""
     lines, parts = sorted(part_of), [list[AnyRow]() for _ in range(max(part_of.values()) + 1)]
     for row in rows:

@@ -98,7 +98,8 @@ class Residuals:
 
     def least_squares_ns(self) -> Floats:
         """Return the residuals that a fit of all `arrivals` would leave, with no receiver left out."""
-        return refit_matrix(self.arrivals, self.fix) @ self.residuals_ns * list(map(sigma_ns, self.arrivals))
+        residuals_ns: Floats = refit_matrix(self.arrivals, self.fix) @ self.residuals_ns
+        return residuals_ns * np.array(list(map(sigma_ns, self.arrivals)), np.float64)
 
     def without(self, names: Container[str]) -> Misfit:
         """Return the misfit of all other receivers, whichever ones the model has left out."""
@@ -138,7 +139,9 @@ def birge_factor(fix: Mapping[str, Any]) -> float:
         if arrival["id"] in used and arrival.get("sigma_ns") and arrival["residual_ns"] is not None
     ]
     degrees = max(len(squares) - FEWEST_STAMPS, 1)
-    return 1.0 if are_consistent(np.array(sum(squares)), np.array(degrees)) else float(sum(squares) / degrees)
+    return (
+        1.0 if are_consistent(np.array(sum(squares)), np.array(degrees, np.float64)) else float(sum(squares) / degrees)
+    )
 
 
 def _chi_square_quantile(degrees: Floats, normal_quantile: float) -> Floats:

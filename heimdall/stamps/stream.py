@@ -82,7 +82,7 @@ def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals
     return transmissions
 
 
-def open_arrivals(path: Path, given: Given) -> "ArrivalsTable | ArrivalsStream":
+def open_arrivals(path: Path, given: Given) -> ArrivalsTable | ArrivalsStream:
     """Open a CSV or JSON file of arrivals. Raise CaptureError if it is unreadable or invalid as a whole."""
     where = str(path)
     text = read_text(path, where, TOO_LONG)

@@ -120,7 +120,7 @@ class Outcome:
         is_fix = "position" in members if members is self._answer else isinstance(self._answer, LocalizationResult)
         return encode_members({**(_OMITTED if is_fix else {}), **members, **more})
 
-    def complete(self) -> "Outcome":
+    def complete(self) -> Outcome:
         """Add the transmission's date, source, excluded receivers, local position and warnings to the result.
 
         Call this only once. It returns the outcome itself.

@@ -1,5 +1,7 @@
 """Locate transmissions, either in this process or on workers, with the same steps before and after."""
 
+from __future__ import annotations  # `inspect.signature` must work without the imports that only type checkers see.
+
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, closing, contextmanager
@@ -71,7 +73,7 @@ def locate_batch(
 class Here:
     """A backend that locates jobs with a model in this process."""
 
-    model: "FileModel"
+    model: FileModel
 
     def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[Answer]:
         """Locate the requests in batches. If resampling is allowed, retry those with the wrong sample rate."""
@@ -113,7 +115,7 @@ class Workers:
 
     @classmethod
     @contextmanager
-    def connected(cls, connecting: AbstractAsyncContextManager[Messenger]) -> Iterator["Workers"]:
+    def connected(cls, connecting: AbstractAsyncContextManager[Messenger]) -> Iterator[Workers]:
         """Yield a backend that stays connected for the duration of the `with` block."""
         with closing(LoopThread()) as loop:
             yield cls(QueueTransport(loop.enter(connecting)), loop)

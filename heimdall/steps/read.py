@@ -9,7 +9,7 @@ from functools import cache, partial
 from itertools import count
 from os import PathLike
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from heimdall.amqp.job_message import new_job_id, resampled_id
 from heimdall.errors import CaptureError
@@ -34,7 +34,6 @@ from heimdall.wire.geo import Receiver
 
 logger = logging.getLogger(__name__)
 
-Value = TypeVar("Value")
 FilePath = str | PathLike[str]
 Files = FilePath | Iterable[FilePath]
 """One file, a pattern such as `*.wav`, or several of these."""
@@ -125,7 +124,7 @@ class Recordings:
         return resampling.read(is_repeat=True)
 
 
-def usable(
+def usable[Value](
     recordings: Sequence[Transmission], begin: Callable[[Transmission], Value], report: InputReport
 ) -> tuple[list[Transmission], list[Value]]:
     """Call the function `begin` on each recording, and return (accepted recordings, their return values).

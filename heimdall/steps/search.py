@@ -1,5 +1,7 @@
 """Find all emissions in a recording, locate each one, and merge the fixes into transmitters."""
 
+from __future__ import annotations  # `inspect.signature` must work without the imports that only type checkers see.
+
 import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -37,7 +39,7 @@ class Searched(NamedTuple):
     """The result of a search: an outcome for each transmitter, and the error that ended the search early, if any."""
 
     outcomes: list[Outcome]
-    transmitters: "Transmitters"
+    transmitters: Transmitters
     error: HeimdallError | None
 
     def summary(self) -> Sequence[str]:
@@ -84,7 +86,7 @@ class Search:
         backend: Backend,
         progress: Progress | None = None,
         prefix: str = "",
-        recognise: "Callable[[Transmitters], list[LocatedTransmitter]]" = list,
+        recognise: Callable[[Transmitters], list[LocatedTransmitter]] = list,
     ) -> Searched:
         """Search the whole recording. An error stops the search early unless it affects only a single emission.
 

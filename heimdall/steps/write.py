@@ -102,7 +102,7 @@ class Writer:
         if self._page:
             self._page.add(entries)
         if self._writing.form == "json":
-            self._write(b"".join(map(self._json_line, outcomes, entries_of_each)))
+            self._write(b"".join(map(self._json_line, outcomes, entries_of_each, strict=True)))
         elif self._export:
             self._export.add(entries)
         return entries_of_each

@@ -56,7 +56,7 @@ return before
 """
 
 
-def connect(url: str, timeout: float) -> "RedisClient":
+def connect(url: str, timeout: float) -> RedisClient:
     """Create a Redis client, which connects on first use.
 
     Each call times out after `timeout` seconds, unless the URL sets `socket_timeout`.

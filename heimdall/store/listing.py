@@ -48,7 +48,7 @@ class Page(NamedTuple):
     before_us: int | None
 
 
-async def read_page(redis: "RedisClient", selection: Selection, limit: int) -> Page:
+async def read_page(redis: RedisClient, selection: Selection, limit: int) -> Page:
     """Return up to `limit` results. A page that is not the last may have fewer. Raises Redis's errors."""
     results: list[tuple[str, bytes]] = []
     size = skipped = 0
@@ -70,7 +70,7 @@ async def read_page(redis: "RedisClient", selection: Selection, limit: int) -> P
             return Page(results, selection.before_us)
 
 
-async def _entries(redis: "RedisClient", selection: Selection, count: int) -> list[tuple[str, int]]:
+async def _entries(redis: RedisClient, selection: Selection, count: int) -> list[tuple[str, int]]:
     """Return the newest job ids of a selection, each with its score."""
     key = INDEX_KEY_PREFIX + list_name(selection.publisher, selection.session_id)
     newest = "+inf" if selection.before_us is None else f"({selection.before_us}"

@@ -55,7 +55,7 @@ class JobError(HeimdallError):
             "; ".join(f"{fault.pointer}: {fault.detail}" if fault.pointer else fault.detail for fault in errors), errors
         )
 
-    def joined(self, others: Iterable["JobError"]) -> Self:
+    def joined(self, others: Iterable[JobError]) -> Self:
         """Return an error with this one's code, which also names the faults of the others."""
         both: list[JobError] = [self, *others]
         if len(both) == 1:

@@ -6,12 +6,10 @@ from collections.abc import Coroutine
 from concurrent.futures import CancelledError
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from threading import Lock, Thread
-from typing import Any, TypeVar
+from typing import Any
 
 from heimdall.errors import HeimdallError
 from heimdall.support.tasks import cancel_all
-
-Value = TypeVar("Value")
 
 
 class LoopThread:
@@ -26,11 +24,11 @@ class LoopThread:
         self._thread = Thread(target=self._loop.run_forever, name="heimdall-client", daemon=True)
         self._thread.start()
 
-    def enter(self, context: AbstractAsyncContextManager[Value]) -> Value:
+    def enter[Value](self, context: AbstractAsyncContextManager[Value]) -> Value:
         """Enter an asynchronous context manager, such as a client. It is exited when `close` is called."""
         return self.run(self._contexts.enter_async_context(context))
 
-    def run(self, coroutine: Coroutine[Any, Any, Value]) -> Value:
+    def run[Value](self, coroutine: Coroutine[Any, Any, Value]) -> Value:
         """Run a coroutine, and wait for its result. Ctrl-C cancels it.
 
         Raises:

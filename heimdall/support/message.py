@@ -32,7 +32,7 @@ class Message(str):
         """Return the slots. Pickle's protocols 0 and 1 refuse a class with slots that only inherits this method."""
         return super().__getstate__()
 
-    def escaped(self) -> "Message":
+    def escaped(self) -> Message:
         """Return the message with the characters escaped that are unsafe to display."""
         return Message(*(part if isinstance(part, Option) else printable(part) for part in self.parts))
 

@@ -17,7 +17,7 @@ class Option(NamedTuple):
     parameter: str
     query: str = ""
 
-    def set_to(self, number: float, typed: str | None = None) -> "Option":
+    def set_to(self, number: float, typed: str | None = None) -> Option:
         """Return the option with a value, such as `--rate 2.4M` and `ReadOptions(sample_rate=2400000)`.
 
         Args:

@@ -4,9 +4,7 @@ import asyncio
 from collections.abc import Coroutine, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
-
-ResultT = TypeVar("ResultT")
+from typing import Any, Final
 
 _AGAIN_S: Final = 4.0
 """Seconds to wait before repeating the cancellation of a task that is still running.
@@ -18,8 +16,7 @@ The value is twice the timeout for closing a broker connection, so that this cle
 async def cancel_all(tasks: AbstractSet[asyncio.Future[Any]], again_s: float = _AGAIN_S) -> None:
     """Cancel tasks, repeatedly if necessary, and wait until all have ended. Their exceptions are discarded.
 
-    A cancellation may be lost: in Python 3.11, `asyncio.wait_for` ignores one that arrives while its awaitable ends.
-    The AMQP library may swallow one while it connects or closes.
+    A cancellation may be lost: the AMQP library may swallow one while it connects or closes.
 
     Args:
         again_s: after this time, tasks that still run are cancelled again. It must be longer than their clean-up, which
@@ -53,10 +50,10 @@ def keeping_cancellation() -> Iterator[None]:
         raise asyncio.CancelledError
 
 
-async def shield(future: asyncio.Future[ResultT]) -> ResultT:
+async def shield[ResultT](future: asyncio.Future[ResultT]) -> ResultT:
     """Wait for a future, and leave it running if the caller is cancelled.
 
-    If the abandoned future later fails, nothing is logged. Since Python 3.14, `asyncio.shield` logs a traceback in that
+    If the abandoned future later fails, nothing is logged. `asyncio.shield` logs a traceback in that
     case.
     """
     future.add_done_callback(_retrieve)

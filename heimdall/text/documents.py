@@ -5,7 +5,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import orjson
 from pydantic import BaseModel, ValidationError
@@ -14,8 +14,6 @@ from heimdall.errors import CaptureError
 from heimdall.text.decoding import decode_text
 from heimdall.wire.geo import Point
 from heimdall.wire.validation import explain
-
-Model = TypeVar("Model", bound=BaseModel)
 
 _INTEGERS: Final = range(-(2**63), 2**64)
 """The integers that can be sent on in JSON. Larger ones become floats."""
@@ -58,7 +56,7 @@ def parse_json(data: bytes, where: str) -> Any:
     return document
 
 
-def read_as(model: type[Model], path: Path) -> Model:
+def read_as[Model: BaseModel](model: type[Model], path: Path) -> Model:
     """Read a JSON file and validate it.
 
     Raises:
@@ -67,7 +65,7 @@ def read_as(model: type[Model], path: Path) -> Model:
     return parse_as(model, read_bytes(path, str(path)), str(path))
 
 
-def parse_as(model: type[Model], text: bytes, where: str) -> Model:
+def parse_as[Model: BaseModel](model: type[Model], text: bytes, where: str) -> Model:
     """Parse and validate JSON.
 
     Raises:

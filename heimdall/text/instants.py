@@ -45,7 +45,7 @@ def write_instant(instant_ns: int, where: str) -> str:
     try:
         text = format_datetime_ns(instant_ns)
         parse_datetime_ns(text)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise CaptureError(
             f"{where}: the time is {instant_ns / NANOSECONDS:.4g} s from 1970, which is outside the years 1 to 9999"
         ) from None

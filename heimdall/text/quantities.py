@@ -94,7 +94,7 @@ def parse_within(text: str, what: str | Option, frame: LocalFrame | None) -> Wit
     try:
         centre = parse_place(place, what, frame) if place else None
         return Within(radius_m=parse_length_m(radius, what), centre=centre)
-    except (CaptureError, ValueError):
+    except CaptureError, ValueError:
         raise CaptureError(form) from None
 
 

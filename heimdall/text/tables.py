@@ -175,7 +175,7 @@ class Header:
         """Return the divisor that converts a column to its field's unit: 100 for cm, 1000 for mm, otherwise 1."""
         return _PER_METRE[self.units.get(field, "m")]
 
-    def reader(self, lines: Iterable[str]) -> "Reader":
+    def reader(self, lines: Iterable[str]) -> Reader:
         """Return a CSV reader over the lines, with this table's delimiter."""
         return csv.reader(lines, delimiter=self.delimiter, skipinitialspace=True)
 

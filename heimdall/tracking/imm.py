@@ -48,7 +48,7 @@ class Mixture(NamedTuple):
         north_given_east_m2 = max(north_m2 - slope * cross_m2, math.ulp(north_m2))
         return math.hypot(east_m / math.sqrt(east_m2), (north_m - slope * east_m) / math.sqrt(north_given_east_m2))
 
-    def moved(self, origin_m: Array, clockwise_deg: float) -> "Mixture":
+    def moved(self, origin_m: Array, clockwise_deg: float) -> Mixture:
         """Return the state in a frame that is shifted to `origin_m` (2,), with its vectors turned by an angle."""
         turn, means = np.zeros((4, 4)), self.means.copy()
         turn[:2, :2] = turn[2:, 2:] = rotation(clockwise_deg)

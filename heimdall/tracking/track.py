@@ -119,7 +119,7 @@ class _Step(NamedTuple):
     state: Mixture
     point: TrackPoint
     support: int
-    rival: "_Step | None" = None
+    rival: _Step | None = None
 
     @property
     def shown(self) -> TrackPoint:
@@ -315,7 +315,7 @@ def _checked(time_s: float, latitude: float, longitude: float, covariance_m2: Ar
         raise CaptureError(f"invalid time or coordinates: time {time_s} s, latitude {latitude}, longitude {longitude}")
     try:
         covariance = np.array(covariance_m2, np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         covariance = np.empty(0)
     if covariance.shape != (2, 2) or not all(map(math.isfinite, covariance.flat)):
         raise CaptureError(

@@ -54,7 +54,7 @@ class Delivery:
         """The minutes that the recording overlaps."""
         return [(self.task, minute) for minute in range(self.start_ns // _MINUTE_NS, self.end_ns // _MINUTE_NS + 1)]
 
-    def share_with(self, other: "Delivery") -> float:
+    def share_with(self, other: Delivery) -> float:
         """Return the overlap in time as a fraction of the shorter file, or 0 if the frequencies differ too much."""
         if self.frequency_hz is not None and other.frequency_hz is not None:
             narrower_hz = min(self.width_hz, other.width_hz)

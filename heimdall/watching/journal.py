@@ -153,7 +153,7 @@ class Journal:
             raise CaptureError(f"--journal {path}: {error.strerror}") from None
         except CaptureError as error:
             raise CaptureError(f"--journal {path}: {error}") from None
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise CaptureError(f"--journal {path}: this file is not a journal: give the name of a new file") from None
         for line in lines:
             key, _, index = line.rstrip("\n").partition(" ")

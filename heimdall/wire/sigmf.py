@@ -60,7 +60,7 @@ class Datatype:
 
     @classmethod
     @lru_cache(maxsize=64)
-    def parse(cls, name: str) -> "Datatype":
+    def parse(cls, name: str) -> Datatype:
         """Read a SigMF datatype.
 
         Args:

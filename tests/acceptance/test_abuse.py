@@ -231,7 +231,7 @@ def entry(key: bytes, tagged: bytes) -> bytes:
 
 TABLES = {
     "130,000 empty values": entry(b"x", b"A" + struct.pack(">I", 130_000) + b"V" * 130_000),
-    "a number that cannot be written again": entry(b"confidence", b"d" + struct.pack(">d", 1e300)),
+    "a number beyond single precision": entry(b"confidence", b"d" + struct.pack(">d", 1e300)),
     "bytes within a list": entry(b"capture_time", b"A" + struct.pack(">I", 7) + b"S\x00\x00\x00\x02\xff\xfe"),
 }
 

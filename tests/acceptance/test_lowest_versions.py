@@ -16,12 +16,7 @@ from tests.support.station import publisher, station
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.long,
-    pytest.mark.timeout(1200),
-    pytest.mark.skipif(sys.version_info >= (3, 12), reason="the lowest versions have no wheels for later Pythons"),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1200)]
 
 
 def run(*argv, **variables):
@@ -44,7 +39,7 @@ def lowest(tmp_path_factory):
     variables = {"UV_SYSTEM_CERTS": "1"} | ({"UV_DEFAULT_INDEX": index} if index else {})
     run(uv, "venv", "--python", sys.executable, folder)
     install = (uv, "pip", "install", "--python", folder / "bin/python", "--resolution", "lowest-direct")
-    run(*install, "--editable", f"{ROOT}[worker,gateway]", **variables)
+    run(*install, "--only-binary", ":all:", "--editable", f"{ROOT}[worker,gateway]", **variables)
     (bound,) = re.findall(r'"tenacity>=([\d.]+)', (ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     assert list(folder.glob(f"lib/*/site-packages/tenacity-{bound}*")), "uv has not chosen the lowest versions"
     return folder / "bin"

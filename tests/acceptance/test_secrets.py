@@ -107,7 +107,7 @@ def pages(worker: ServiceProcess) -> str:
     for path in PAGES:
         try:
             output += get(worker, path)[1]
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             continue
     return output
 

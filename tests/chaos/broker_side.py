@@ -5,7 +5,7 @@ import json
 import uuid
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import aio_pika
 from aio_pika.abc import AbstractChannel
@@ -22,10 +22,8 @@ _TIMEOUT_S: Final = 30.0
 _ALL_LETTERS_S: Final = 600.0
 """Timeout for reading all dead letters. It is long because they are read singly, and there can be 20,000."""
 
-ResultT = TypeVar("ResultT")
 
-
-def on_channel(
+def on_channel[ResultT](
     url: str, use: Callable[[AbstractChannel], Awaitable[ResultT]], timeout_s: float = _TIMEOUT_S
 ) -> ResultT:
     """Open a channel, run the coroutine function `use` on it, and return the result.

@@ -78,7 +78,7 @@ async def wait_for_deployment(url: str, http: aiohttp.ClientSession, gateway: st
             async with heimdall.HeimdallClient(url) as client:
                 await client.locate(capture(0))
             await post(http, gateway, f"first-{os.getpid()}-{attempt}", 0)
-        except (heimdall.HeimdallError, aiohttp.ClientError, RuntimeError):
+        except heimdall.HeimdallError, aiohttp.ClientError, RuntimeError:
             await asyncio.sleep(_CONNECT_AGAIN_S)
         else:
             break

@@ -34,7 +34,7 @@ class Member(RabbitNode):
         first: the node whose Erlang port mapper and cookie this node shares, or None if this is the first node.
     """
 
-    def __init__(self, first: "Member | None" = None, *, management: bool = False) -> None:
+    def __init__(self, first: Member | None = None, *, management: bool = False) -> None:
         self._first = first
         source = choose("rabbitmq-server", installed=scripts() is not None)
         programs = Programs.find(download=source is not Source.INSTALLED)
@@ -59,7 +59,7 @@ class Member(RabbitNode):
         with (self._home / "rabbitmq.conf").open("a", encoding="utf-8") as file:
             file.write(text)
 
-    def join(self, other: "Member") -> None:
+    def join(self, other: Member) -> None:
         """Join another node's cluster."""
         for words in (["stop_app"], ["join_cluster", other.name], ["start_app"]):
             self.execute(["rabbitmqctl", "-q", *words])

@@ -39,7 +39,7 @@ class Bodies:
     loud: str
 
     @classmethod
-    def read(cls, path: Path) -> "Bodies":
+    def read(cls, path: Path) -> Bodies:
         """Load the bodies from a JSON file created by `write`."""
         document = json.loads(path.read_text())
         return cls(document["sigmf"], tuple(document["bases"]), tuple(document["shifts_deg"]), document["loud"])

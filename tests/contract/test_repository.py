@@ -1,5 +1,6 @@
 """Tests of repository metadata, such as GitHub workflows, CITATION.cff and pre-commit hooks."""
 
+import re
 import tomllib
 from pathlib import Path
 
@@ -62,9 +63,13 @@ def extras_that_refuse(package, version):
     }
 
 
-def test_only_the_worker_holds_scipy_back():
-    """Python 3.15 has SciPy wheels only from 1.18, so a bound on the client would make pip build SciPy from source."""
-    assert extras_that_refuse("scipy", "1.18.1") == {"worker"}
+def test_package_image_and_locks_use_one_python_version():
+    """`.python-version` names the interpreter that the package requires, the image has, and the locks are made for."""
+    version = (ROOT / ".python-version").read_text().strip()
+    assert f'requires-python = ">={version}"' in (ROOT / "pyproject.toml").read_text()
+    assert set(re.findall(r"python:?(3\.\d+)", (ROOT / "deploy/Dockerfile").read_text())) == {version}
+    for lock in [*ROOT.glob("requirements/*.lock"), *ROOT.glob("deploy/requirements/*.lock")]:
+        assert f"--python-version {version} " in lock.read_text(), lock
 
 
 def test_every_extra_with_redis_needs_a_version_that_passes_the_tests():

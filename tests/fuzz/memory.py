@@ -31,7 +31,7 @@ class Queued:
 class MemorySession:
     """A fake `AmqpSession` that uses the real `AckLedger` with an in-memory broker."""
 
-    broker: "MemoryBroker"
+    broker: MemoryBroker
     number: int
     lost: asyncio.Event = field(default_factory=asyncio.Event)
     ledger: AckLedger = field(default_factory=AckLedger)

@@ -49,7 +49,7 @@ class Tally:
         if len(self.failures) < _MAX_FINDINGS:
             self.failures.append(outcome)
 
-    def merge(self, other: "Tally") -> None:
+    def merge(self, other: Tally) -> None:
         """Add the results of another process for the same target."""
         self.verdicts += other.verdicts
         self.failures += other.failures

@@ -95,7 +95,7 @@ def resolve(path: str) -> Any:
     for cut in range(len(parts), 0, -1):
         try:
             return functools.reduce(getattr, parts[cut:], load(".".join(parts[:cut])))
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             continue
     return None
 
@@ -140,7 +140,7 @@ def signature(name: str, function: Any) -> Iterator[str]:
         yield f"{name} is awaited"
     try:
         found = [one for one in inspect.signature(function).parameters.values() if one.name not in {"self", "cls"}]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return
     required = []
     for index, one in enumerate(found):

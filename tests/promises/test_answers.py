@@ -44,7 +44,7 @@ def differences(old, new):
         changes["keys"] = f"{len(gone)} are gone, such as {gone[:4]}"
     if len(old["fixes"]) != len(new["fixes"]):
         changes["fixes"] = f"{len(old['fixes'])} became {len(new['fixes'])}"
-    elif (shift := max(map(shift_sigmas, old["fixes"], new["fixes"]), default=0.0)) > MAX_SHIFT_SIGMAS:
+    elif (shift := max(map(shift_sigmas, old["fixes"], new["fixes"], strict=True), default=0.0)) > MAX_SHIFT_SIGMAS:
         changes["positions"] = f"moved by {shift:.3g} sigma"
     return changes
 

@@ -37,7 +37,7 @@ class Job:
     urgent: bool = True
     cost: float = 1.0
     cached_body: bytes | None = None
-    worker: "Session | None" = None
+    worker: Session | None = None
     delivered: float = math.inf
     replies: list = field(default_factory=list)
     acks: int = 0
@@ -52,7 +52,7 @@ class Job:
 
 @dataclass(eq=False)
 class _Consumer:
-    session: "Session"
+    session: Session
     priority: int
     room: int
 

@@ -76,7 +76,7 @@ class Service:
     health: list[str]
 
     @classmethod
-    def of(cls, name: str) -> "Service":
+    def of(cls, name: str) -> Service:
         """Read a service from docker-compose.yml and the Dockerfile."""
         definition = SERVICES[name]
         stage = _stage(STAGES[name]) if name in STAGES else ""

@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import ssl
-from asyncio import IncompleteReadError, sslproto
+from asyncio import IncompleteReadError
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 
@@ -81,19 +81,6 @@ async def test_each_tls_failure_gets_its_own_advice(tmp_path, server, client_aut
     """The advice names what is wrong with which certificate."""
     async with serving(server, client_authority) as port:
         assert advice in await failure_of(tls_url(port, tmp_path, client))
-
-
-async def test_tls_failure_keeps_its_advice_if_python_cannot_abort_a_closed_transport(tmp_path, monkeypatch):
-    """Python 3.11.2 raises AttributeError there, which must not replace the real error."""
-    abort = sslproto._SSLProtocolTransport.abort
-
-    def fragile_abort(transport):
-        transport.get_protocol()  # Raises once the transport has been closed twice.
-        abort(transport)
-
-    monkeypatch.setattr(sslproto._SSLProtocolTransport, "abort", fragile_abort)
-    async with serving(AUTHORITY.issue_cert(HOST), AUTHORITY) as port:
-        assert "requires a client certificate" in await failure_of(tls_url(port, tmp_path))
 
 
 @pytest.mark.parametrize(

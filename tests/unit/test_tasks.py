@@ -37,7 +37,7 @@ def test_second_cancellation_waits_for_the_session_close_timeout():
 
 
 async def test_shielded_task_that_fails_after_its_waiter_was_cancelled_logs_no_traceback(caplog):
-    """Unlike `asyncio.shield` in Python 3.14, `shield` logs nothing if its waiter was cancelled."""
+    """Unlike `asyncio.shield`, `shield` logs nothing if its waiter was cancelled."""
 
     async def fail():
         await asyncio.sleep(0)

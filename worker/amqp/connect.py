@@ -1,7 +1,7 @@
 """Open connections to the broker, and say why one cannot be opened."""
 
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import aiormq.exceptions
 from pamqp.common import FieldTable
@@ -24,9 +24,6 @@ class _Closable(Protocol):
     async def close(self) -> None: ...
 
 
-Opened = TypeVar("Opened", bound=_Closable)
-
-
 def unavailable(url: str, error: BaseException) -> Unavailable:
     """Convert a connection error to `Unavailable`, with a message that contains no credentials."""
     parsed = URL(url)
@@ -34,7 +31,7 @@ def unavailable(url: str, error: BaseException) -> Unavailable:
     return Unavailable(f"RabbitMQ at {parsed.host}:{port}{parsed.path}: {why_failed(error, parsed)}")
 
 
-async def on_next_node(urls: Rotation[str], attempt: Callable[[str], Awaitable[Opened]]) -> Opened:
+async def on_next_node[Opened: _Closable](urls: Rotation[str], attempt: Callable[[str], Awaitable[Opened]]) -> Opened:
     """Call `attempt` with each broker node's URL, and return the first success.
 
     Raises:

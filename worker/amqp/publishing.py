@@ -158,7 +158,7 @@ class Publisher:
         """Return whether a further message to this destination would have to wait."""
         return self._unconfirmed.get(destination, 0) >= WINDOW
 
-    def _begin(self, confirms: "_Confirms", index: int, publication: Publication) -> list[bytes]:
+    def _begin(self, confirms: _Confirms, index: int, publication: Publication) -> list[bytes]:
         """Give a message the next tag, and return its frames, which the caller must write."""
         frames = self._framed(self._tag + 1, publication)
         if frames is None:
@@ -179,7 +179,7 @@ class Publisher:
                 del self._waiting[destination]
         self._writer.write(b"".join(frames))
 
-    def _withdraw(self, confirms: "_Confirms") -> None:
+    def _withdraw(self, confirms: _Confirms) -> None:
         """Drop the waiting messages of a batch that is no longer awaited."""
         for destination, waiting in self._waiting.items():
             self._waiting[destination] = deque(entry for entry in waiting if entry[0] is not confirms)
@@ -219,7 +219,7 @@ class Publisher:
         """Return the unconfirmed tags up to and including `last`."""
         return list(takewhile(lambda tag: tag <= last, self._open))
 
-    def _on_closed(self, closing: "asyncio.Future[Any]") -> None:
+    def _on_closed(self, closing: asyncio.Future[Any]) -> None:
         reason = None if closing.cancelled() else closing.exception()
         error = AMQPChannelError(f"the channel closed before a confirm came: {reason!r}")
         for confirms, _, _ in chain(self._open.values(), *self._waiting.values()):

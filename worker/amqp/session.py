@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 from uuid import uuid4
 
 import aiormq.abc
@@ -37,7 +37,6 @@ from worker.errors import Unavailable
 
 log = structlog.get_logger(__name__)
 
-Response = TypeVar("Response")
 
 _NO_REASON: Final = "INTERNAL_ERROR"
 """The whole text with which the broker closes a connection if a channel crashes, as it does on a message that it cannot
@@ -188,7 +187,7 @@ class AmqpSession:
             raise
         return tag
 
-    async def _behind_deliveries(self, request: Awaitable[Response]) -> Response:
+    async def _behind_deliveries[Response](self, request: Awaitable[Response]) -> Response:
         """Wait for the broker's answer, which on a thin link follows all the jobs that are already on their way.
 
         Raises:

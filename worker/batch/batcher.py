@@ -6,10 +6,10 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Generic
+from typing import Final
 
 from heimdall.support.tasks import cancel_all
-from worker.batch.lanes import Batch, Item, Ticket
+from worker.batch.lanes import Batch, Ticket
 from worker.batch.plan import BatchPolicy
 from worker.batch.scheduler import Scheduler
 
@@ -25,7 +25,7 @@ class ProgressTimes:
     background: float
 
 
-class MicroBatcher(Generic[Item]):
+class MicroBatcher[Item]:
     """A queue that groups items into micro-batches and runs them.
 
     `put` never blocks and never raises. Exceptions of `run_batch` go to `on_crash`, and the batcher continues.

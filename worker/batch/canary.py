@@ -13,7 +13,7 @@ from heimdall.locating.fixes import LocatedSample
 from heimdall.support.job_errors import CrashesWorker, InferenceFailed, JobError, NoCommonSignal, NonFiniteIq
 from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, hand_over
 from worker.batch.answers import ComputedJob
-from worker.batch.threads import ResultT, Runner, TimeLimitedStage
+from worker.batch.threads import Runner, TimeLimitedStage
 from worker.rollout.plan import Rollout
 from worker.rollout.verdict import CanaryWatch
 from worker.rollout.versions import ModelVersion
@@ -51,7 +51,7 @@ class CanaryRunner(Runner):
         self._stage = stage
         self._limit_s = max(timeout_s, _PRODUCTION_BATCHES * production.model.session.full_batch_s)
 
-    async def run(self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:  # noqa: ARG002
+    async def run[ResultT](self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:  # noqa: ARG002
         """Run one inference call on the canary's thread. `small` is ignored, because any call may hang.
 
         Raises:

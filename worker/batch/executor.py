@@ -59,7 +59,7 @@ class FilledRun:
         """Whether the model is fast enough to run on the event loop."""
         return self.run.model.session.full_batch_s <= SMALL_RUN_S
 
-    def part(self, rows: Iterable[int]) -> "FilledRun":
+    def part(self, rows: Iterable[int]) -> FilledRun:
         """Return a copy of this inference run that contains only the batch items at the given row indices."""
         return FilledRun(self.planned, self.run.part(rows))
 

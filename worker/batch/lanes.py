@@ -22,12 +22,10 @@ from dataclasses import dataclass, field
 from itertools import chain, islice, zip_longest
 from operator import attrgetter
 from statistics import median_low
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from worker.batch.cost_model import DISTINCT_SIZE_RATIO, CostModel, RunCost
 from worker.batch.plan import BatchPolicy
-
-Item = TypeVar("Item")
 
 _CALLERS_NEAR_S: Final = 60.0
 """Seconds after an urgent job during which further ones are expected, so that batches are kept short for them."""
@@ -77,7 +75,7 @@ _DEADLINE: Final = attrgetter("deadline")
 
 
 @dataclass(eq=False, slots=True)
-class Ticket(Generic[Item]):
+class Ticket[Item]:
     """What the scheduler knows about a job.
 
     Attributes:
@@ -97,7 +95,7 @@ class Ticket(Generic[Item]):
 
 
 @dataclass(eq=False, slots=True)
-class Batch(Generic[Item]):
+class Batch[Item]:
     """Jobs that run together. They report their progress here, so that later batches can start before they end.
 
     Attributes:
@@ -106,7 +104,7 @@ class Batch(Generic[Item]):
     """
 
     tickets: Sequence[Ticket[Item]]
-    lane: "Lane[Item]"
+    lane: Lane[Item]
     started: float
     jobs_left: int
     computed_at: float | None = None
@@ -148,7 +146,7 @@ class Batch(Generic[Item]):
 
 
 @dataclass(eq=False)
-class Lane(Generic[Item]):
+class Lane[Item]:
     """The running batches of one priority. Subclasses hold the waiting jobs.
 
     Attributes:
@@ -209,7 +207,7 @@ class Lane(Generic[Item]):
 
 
 @dataclass(eq=False)
-class NormalLane(Lane[Item]):
+class NormalLane[Item](Lane[Item]):
     """Batches jobs in order of arrival.
 
     Attributes:
@@ -252,7 +250,7 @@ class NormalLane(Lane[Item]):
 
 
 @dataclass(eq=False)
-class UrgentLane(Lane[Item]):
+class UrgentLane[Item](Lane[Item]):
     """Batches the jobs of waiting callers, by the rules at the top of this module.
 
     Attributes:
@@ -360,7 +358,7 @@ class UrgentLane(Lane[Item]):
         tickets = chain(self, *(batch.tickets for batch in self.computing))
         return (ticket for ticket in tickets if ticket.urgent)
 
-    def _forecast(self, now: float) -> "_Forecast":
+    def _forecast(self, now: float) -> _Forecast:
         busy_s = 0.0
         if computing := self.computing:
             busy_s = max(0.0, max(self.computed_at, computing[0].started) + self.in_flight_s - now)
@@ -408,11 +406,11 @@ class _Forecast:
         """Return the time until so many more jobs have been answered."""
         return self.waits_s + self.cost.seconds(jobs, batches=math.ceil(jobs / self.batch_size))
 
-    def left_s(self, ticket: Ticket[Item]) -> float:
+    def left_s[Item](self, ticket: Ticket[Item]) -> float:
         """Return the time within which a job must be answered."""
         return ticket.deadline - self.now - _REPLY_S
 
-    def in_time(
+    def in_time[Item](
         self, candidates: Iterable[Ticket[Item]], size: int, cautious_for: Container[Hashable] = ()
     ) -> list[Ticket[Item]]:
         """Return the first jobs, up to `size`, that would all be in time as one batch."""
@@ -428,18 +426,20 @@ class _Forecast:
                 allowed_s = min(allowed_s, left_s)
         return chosen
 
-    def fitting(self, guests: Sequence[Ticket[Item]], beside: Sequence[Ticket[Item]], size: int) -> list[Ticket[Item]]:
+    def fitting[Item](
+        self, guests: Sequence[Ticket[Item]], beside: Sequence[Ticket[Item]], size: int
+    ) -> list[Ticket[Item]]:
         """Return the first guests that can join these jobs in a batch of `size` without making one of them late."""
         allowed_s, room = min(map(self.left_s, beside)), size - len(beside)
         numbered = enumerate(islice(guests, room), start=len(beside) + 1)
         return [guest for position, guest in numbered if self.needed_s(position) <= allowed_s]
 
 
-def _queue_of(ticket: Ticket[Item]) -> Hashable:
+def _queue_of[Item](ticket: Ticket[Item]) -> Hashable:
     """Name a job's queue. Jobs without a deadline have their own, so that overload never changes their order."""
     return ticket.caller, ticket.deadline == math.inf
 
 
-def _round_robin(queues: Iterable[Sequence[Ticket[Item]]]) -> Iterator[Ticket[Item]]:
+def _round_robin[Item](queues: Iterable[Sequence[Ticket[Item]]]) -> Iterator[Ticket[Item]]:
     """Yield the first job of each queue, then the second of each, and so on."""
     return (ticket for row in zip_longest(*queues) for ticket in row if ticket is not None)

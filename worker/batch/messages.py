@@ -186,16 +186,16 @@ def is_news(answer: Answer) -> bool:
 def _headers_for_replay(raw: Mapping[str, Any]) -> dict[str, Any]:
     # Keep only the headers that a replay needs. Copying others is unsafe: CC and BCC would add routes.
     kept = {name: raw[name] for name in JOB_HEADERS if name in raw and _is_valid_size(name, raw[name])}
-    # pamqp decodes some header values as bytes, but cannot encode bytes.
+    # A string that is not UTF-8 was decoded as bytes.
     text = {name: v.decode(errors="replace") if isinstance(v, bytes) else v for name, v in kept.items()}
     return {name: value for name, value in text.items() if _is_writable(value)}
 
 
 def _is_writable(value: Any) -> bool:
-    # pamqp decodes values that it cannot encode. One of them would keep the dead letter from ever being published.
+    # A value that pamqp cannot encode would keep the dead letter from ever being published.
     try:
         pamqp.encode.encode_table_value(value)
-    except (ValueError, TypeError, ArithmeticError, RecursionError, struct.error):
+    except ValueError, TypeError, ArithmeticError, RecursionError, struct.error:
         return False
     return True
 

@@ -7,15 +7,13 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from heimdall.jobs.records import record
 from heimdall.locating.runs import Sample, split
 from heimdall.support.job_errors import TooLarge
 from worker.batch.admission import AdmittedJob
 from worker.rollout.versions import ModelVersion
-
-Waiting = TypeVar("Waiting")
 
 TIME_SLICE_IQ: Final = 2_250_000
 """Maximum number of IQ values processed in one time slice before other jobs may run.
@@ -75,8 +73,8 @@ class BatchPolicy:
         """Return the size of a batch that takes about `SHORT_BATCH_S`, given how many jobs fit into a time."""
         return min(self.max_batch_size, max(jobs_within(SHORT_BATCH_S), self.max_batch_size // _SMALLEST_SHARE, 1))
 
-    def cut(
-        self, waiting: "deque[Waiting]", size_of: Callable[[Waiting], int], most: int | None = None
+    def cut[Waiting](
+        self, waiting: deque[Waiting], size_of: Callable[[Waiting], int], most: int | None = None
     ) -> list[Waiting]:
         """Remove and return the next batch, which consists of the oldest item and all later items that fit.
 

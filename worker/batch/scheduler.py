@@ -12,16 +12,16 @@ This module does no I/O, and reads no clock, so a simulation can test it.
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, Generic
+from typing import Final
 
-from worker.batch.lanes import Batch, Item, NormalLane, Ticket, UrgentLane
+from worker.batch.lanes import Batch, NormalLane, Ticket, UrgentLane
 from worker.batch.plan import BatchPolicy
 
 _HIGH_FIXED_SHARE: Final = 1 / 3
 """Share of a full batch's time from which a fixed cost is high. Two lanes would then lose a quarter of the capacity."""
 
 
-class Scheduler(Generic[Item]):
+class Scheduler[Item]:
     """Holds the waiting jobs and the running batches. Iterating yields the waiting jobs."""
 
     def __init__(self, policy: BatchPolicy, on_room: Callable[[], None] = lambda: None) -> None:

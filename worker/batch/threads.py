@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import groupby
-from typing import Final, TypeVar
+from typing import Final
 
 from heimdall.locating.runs import split
 from heimdall.model.session import Interrupter
@@ -39,14 +39,12 @@ _WAITS: Final = 20
 If the whole process freezes for a while, only one of these waits expires, so the freeze does not cause a timeout.
 """
 
-ResultT = TypeVar("ResultT")
-
 
 class Runner(ABC):
     """Interface for submitting work to a thread that runs one task at a time."""
 
     @abstractmethod
-    async def run(self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:
+    async def run[ResultT](self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:
         """Run `work` and return its result. Set `small` if the work is short enough to run on the event loop."""
 
     async def run_each(self, work: Callable[[range], None], sizes: Sequence[int], limit: int) -> None:
@@ -72,7 +70,7 @@ class Stage(Runner):
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
         self._busy = 0
 
-    async def run(self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:
+    async def run[ResultT](self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:
         """Run `work` in the stage's thread. If the work is small and the thread is idle, run it on the event loop."""
         if small and not self._busy:
             return work()
@@ -97,7 +95,7 @@ class LowPriority(Runner):
         self._stage = stage
         self._turn = asyncio.Lock()
 
-    async def run(self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:  # noqa: ARG002
+    async def run[ResultT](self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:  # noqa: ARG002
         """Run `work` in the stage's thread.
 
         `small` is ignored, because a long series of small tasks would hold up the event loop.
@@ -119,7 +117,7 @@ class TimeLimitedStage:
         """For how long the thread has been at its present work, or 0 if it is idle."""
         return max(0.0, time.monotonic() - self._began_at)
 
-    async def run(self, work: Callable[[], ResultT], limit_s: float = _BACKGROUND_LIMIT_S) -> ResultT:
+    async def run[ResultT](self, work: Callable[[], ResultT], limit_s: float = _BACKGROUND_LIMIT_S) -> ResultT:
         """Run `work` in the thread, and interrupt its ONNX inference on timeout or cancellation.
 
         Raises:
@@ -141,7 +139,7 @@ class TimeLimitedStage:
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=self._name)
         raise TimeoutError(f"the model gave no answer within {limit_s:.3g} s")
 
-    def _timed(self, interrupter: Interrupter, work: Callable[[], ResultT]) -> ResultT:
+    def _timed[ResultT](self, interrupter: Interrupter, work: Callable[[], ResultT]) -> ResultT:
         self._began_at = time.monotonic()
         try:
             return interrupter.call(work)

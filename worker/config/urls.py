@@ -60,5 +60,5 @@ def _check_database(uri: str) -> None:
         make_url(uri).get_dialect().import_dbapi()
     except ImportError as error:
         raise ValueError(f"needs a driver that is not installed: {error}") from None
-    except (SQLAlchemyError, ValueError):  # The original message may contain part of the password.
+    except SQLAlchemyError, ValueError:  # The original message may contain part of the password.
         raise ValueError("is not a database URL that SQLAlchemy can read") from None

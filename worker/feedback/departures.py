@@ -130,7 +130,7 @@ class _Block(NamedTuple):
     overall: float
     visits: Counter[Hashable]
 
-    def is_apart_from(self, other: "_Block") -> bool:
+    def is_apart_from(self, other: _Block) -> bool:
         """Return whether the blocks are from different stops."""
         shared = (self.visits & other.visits).total()
         return shared < _SAME_STOP * min(self.visits.total(), other.visits.total())
@@ -207,11 +207,11 @@ class History:
         self._power = fmean(each.in_place for each in readings)
         self._lowest_power = self._power if self.departure is None else min(self._lowest_power, self._power)
 
-    def depends_on(self, other: "History") -> bool:
+    def depends_on(self, other: History) -> bool:
         """Return whether a fault of the other receiver could have shifted the last block."""
         return self.sources.get(other.receiver, 0.0) >= _SOURCE_SHARE
 
-    def is_beside(self, other: "History") -> bool:
+    def is_beside(self, other: History) -> bool:
         """Return whether the last blocks of both are from the same network."""
         return not self.sources.keys().isdisjoint(other.sources)
 

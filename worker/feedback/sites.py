@@ -36,7 +36,7 @@ class Site:
     name: str
     position_m: Point
     first_position_deg: tuple[float, float]
-    last_peers: frozenset["Site"] = frozenset()
+    last_peers: frozenset[Site] = frozenset()
     returns: int = 0
     first_return_at: float = -math.inf
     last_return_at: float = -math.inf

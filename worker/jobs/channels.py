@@ -103,7 +103,7 @@ def _metadata(sigmf: str, files: int) -> tuple[dict[str, Any], Datatype]:
     try:
         metadata: dict[str, Any] = orjson.loads(sigmf)
         name, channels = str(metadata["global"]["core:datatype"]), metadata["global"].get("core:num_channels", 1)
-    except (orjson.JSONDecodeError, KeyError, TypeError, AttributeError):
+    except orjson.JSONDecodeError, KeyError, TypeError, AttributeError:
         raise MalformedMetadata("the header `sigmf` must be SigMF metadata with global/core:datatype") from None
     if channels != files:
         raise MalformedMetadata(
@@ -129,7 +129,7 @@ def _receiver_ids(info: Mapping[str, Any], channels: int) -> list[str]:
     """
     try:
         receivers = [Receiver.model_validate(receiver) for receiver in info[_RECEIVERS]]
-    except (KeyError, TypeError, ValidationError):  # What is wrong is reported when the job is read.
+    except KeyError, TypeError, ValidationError:  # What is wrong is reported when the job is read.
         return []
     return [receiver.id for receiver in receivers] if len(receivers) == channels else []
 

@@ -216,7 +216,7 @@ class ClaimStores:
     immutable: tuple[str, ...] = ()
 
     @classmethod
-    def of(cls, sources: Sequence[str], immutable: Sequence[str] = ()) -> "ClaimStores":
+    def of(cls, sources: Sequence[str], immutable: Sequence[str] = ()) -> ClaimStores:
         """Create the file and S3 backends needed to read datasets from the allowed URL prefixes."""
         prefixes = tuple(plain_url(source_prefix(source)) for source in sources)
         folders = [prefix.removeprefix(FILE).partition(USER)[0] for prefix in prefixes if prefix.startswith(FILE)]

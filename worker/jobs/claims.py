@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import structlog
 
@@ -47,9 +47,6 @@ _MARGIN_S: Final = 1.0
 The thread should time out first, because its error message is more precise. The event loop's timeout is still needed,
 since the thread cannot time out while it is blocked in a storage call.
 """
-
-
-Value = TypeVar("Value")
 
 
 class Claims:
@@ -147,7 +144,9 @@ class Claims:
             self._budget.give(size - kept)
         return fetched
 
-    async def _in_thread(self, delivery: Delivery, claims: Sequence[Claim], ask: Callable[[float], Value]) -> Value:
+    async def _in_thread[Value](
+        self, delivery: Delivery, claims: Sequence[Claim], ask: Callable[[float], Value]
+    ) -> Value:
         """Run a blocking file or S3 call in a thread, with a timeout that starts once a thread is free.
 
         Args:
@@ -178,7 +177,9 @@ class Claims:
             raise files[0]
         return Fetched(files[0])
 
-    def _for_each(self, claims: Sequence[Claim | JobError], ask: Callable[[Claim], Value]) -> list[Value | JobError]:
+    def _for_each[Value](
+        self, claims: Sequence[Claim | JobError], ask: Callable[[Claim], Value]
+    ) -> list[Value | JobError]:
         """Ask the stores about all files at once. A missing file's error takes its place, and any other is raised."""
 
         def unless_missing(claim: Claim | JobError) -> Value | JobError:

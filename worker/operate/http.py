@@ -6,7 +6,7 @@ import socket
 import time
 from collections.abc import Awaitable, Callable
 from inspect import isawaitable
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 import orjson
 import structlog
@@ -17,8 +17,7 @@ from worker.errors import SettingRefused, Unavailable
 
 log = structlog.get_logger(__name__)
 
-ContentT = TypeVar("ContentT")
-Renderer = Callable[[], ContentT | Awaitable[ContentT]]
+type Renderer[ContentT] = Callable[[], ContentT | Awaitable[ContentT]]
 """Callable that returns an endpoint's content, directly or as an awaitable."""
 Pages = dict[str, Renderer[Any]]
 
@@ -144,7 +143,7 @@ class _LimitedConnection(asyncio.Protocol):
         open_: all open connections, the oldest first.
     """
 
-    def __init__(self, handler: Any, open_: "dict[_LimitedConnection, None]") -> None:
+    def __init__(self, handler: Any, open_: dict[_LimitedConnection, None]) -> None:
         self._handler = handler
         self._open = open_
         self._transport: asyncio.Transport | None = None  # uvloop's transport is not a subclass of asyncio's.
@@ -211,7 +210,7 @@ def _page(page: Renderer[Any]) -> Callable[[web.Request], Any]:
     return handle
 
 
-async def _rendered(render: Renderer[ContentT]) -> ContentT:
+async def _rendered[ContentT](render: Renderer[ContentT]) -> ContentT:
     """Return an endpoint's content. If that is unavailable, end the request with status 503."""
     try:
         content = render()

@@ -149,7 +149,7 @@ async def _ask(address: str, path: str) -> Any:
             return await answer.json()
     except aiohttp.ClientConnectorError:
         return None
-    except (aiohttp.ClientError, TimeoutError):  # It may have died during the response.
+    except aiohttp.ClientError, TimeoutError:  # It may have died during the response.
         return _SILENT
 
 

@@ -157,15 +157,15 @@ def _gross_error(pair: Pair) -> float:
     return int(is_gross) - _TOLERATED
 
 
-def _errs_more(totals: "Comparison") -> bool:
+def _errs_more(totals: Comparison) -> bool:
     return totals.errors_m[0] > _LARGER_MEAN * totals.errors_m[1]
 
 
-def _covers_less(totals: "Comparison") -> bool:
+def _covers_less(totals: Comparison) -> bool:
     return totals.covered[0] < totals.covered[1]
 
 
-def _covers_less_without_erring_less(totals: "Comparison") -> bool:
+def _covers_less_without_erring_less(totals: Comparison) -> bool:
     """Return whether the canary model's ellipses miss the true position more often than the production model's.
 
     Return False if the canary's position errors are far smaller. Such a model has small ellipses, which would always
@@ -191,7 +191,7 @@ class _Check(NamedTuple):
     score: Callable[[Pair], float]
     stake: float  # Chosen for near-optimal e-value growth if the fixes are shifted by three times the median error.
     per_place: bool
-    findings: Mapping[str, Callable[["Comparison"], bool]]  # The first one that the totals support is reported.
+    findings: Mapping[str, Callable[[Comparison], bool]]  # The first one that the totals support is reported.
 
 
 _CHECKS: Final = (

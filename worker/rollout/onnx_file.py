@@ -115,7 +115,7 @@ def _size(dim: Any) -> Size:
 def _dtype(elem_type: int) -> str:
     try:
         return dtype(onnx.helper.tensor_dtype_to_np_dtype(elem_type)).name
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         return f"type {elem_type}"
 
 

@@ -6,14 +6,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from heimdall.errors import ModelRejected
 from heimdall.wire.control import Rollback
 from worker.rollout.manifest import MANIFEST_TAG, Manifest, manifest_in
-
-Version = TypeVar("Version")
-Other = TypeVar("Other")
 
 PRODUCTION: Final = "production"
 CANARY: Final = "canary"
@@ -73,7 +70,7 @@ class Split(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Rollout(Generic[Version]):
+class Rollout[Version]:
     """The versions that serve, and how jobs are divided among them.
 
     Attributes:
@@ -100,7 +97,7 @@ class Rollout(Generic[Version]):
             return self.canary
         return self.primary
 
-    def with_versions(self, primary: Other, canary: Other | None, shadow: Other | None) -> "Rollout[Other]":
+    def with_versions[Other](self, primary: Other, canary: Other | None, shadow: Other | None) -> Rollout[Other]:
         """Return a roll-out of other versions. It keeps the canary's settings, unless it has no canary."""
         if canary is None:
             return Rollout(primary, shadow=shadow)
@@ -165,7 +162,7 @@ class VersionRecord:
         """The version's number and digests. Records that agree in these describe the same loaded model."""
         return self.version, self.digest, self.contract_digest
 
-    def with_manifest(self, manifest: Manifest) -> "VersionRecord":
+    def with_manifest(self, manifest: Manifest) -> VersionRecord:
         """Return the record as it will be once the registry has this manifest."""
         return replace(self, digest=manifest.digest, tags=self.tags | {MANIFEST_TAG: manifest.model_dump_json()})
 

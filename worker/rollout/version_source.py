@@ -174,7 +174,7 @@ class VersionSource:
         self._refuse_if_closed()
         try:
             return self._load(directory, record)
-        except (HeimdallError, OSError):
+        except HeimdallError, OSError:
             raise
         except Exception as error:
             log.exception("model.load_failed", version=record.version)

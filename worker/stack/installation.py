@@ -345,7 +345,7 @@ def _last_ports(folder: Path) -> dict[str, int]:
     """Return the ports that `heimdall up` used last time. Reusing them keeps bookmarks and clients working."""
     try:
         return {name: int(port) for name, port in json.loads((folder / "ports.json").read_bytes()).items()}
-    except (OSError, ValueError, TypeError, AttributeError):
+    except OSError, ValueError, TypeError, AttributeError:
         return {}
 
 

@@ -118,7 +118,7 @@ def read_page(url: str) -> tuple[int, str]:
         connection.request("GET", where.path)
         answer = connection.getresponse()
         return answer.status, answer.read().decode()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0, ""
     finally:
         connection.close()

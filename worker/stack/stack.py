@@ -38,7 +38,7 @@ class Stack:
 
     @classmethod
     @contextmanager
-    def running(cls) -> "Iterator[Stack]":
+    def running(cls) -> Iterator[Stack]:
         """Run the services during the `with` block, then delete their data."""
         directory = Path(tempfile.mkdtemp(prefix="heimdall-stack-"))
         try:

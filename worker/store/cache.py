@@ -12,7 +12,7 @@ The final result is always recomputed from the cached outputs.
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import orjson
@@ -27,7 +27,6 @@ KEY_PREFIX = b"heimdall:cache:"
 log = structlog.get_logger(__name__)
 
 Row = dict[str, NDArray[np.generic]]
-Entry = TypeVar("Entry")
 _CROWDED: Final = 1 / 3
 """Fraction of Redis's `maxmemory` in use above which no more model outputs are cached."""
 
@@ -90,7 +89,7 @@ class OutputCache:
             commands = [("SET", key, value, "EX", self._ttl_s) for key, value in entries.items()]
             await self._connection.attempt(partial(self._connection.commands.pipeline, commands))
 
-    async def _read(self, keys: Sequence[bytes], read: Callable[[bytes], Entry]) -> dict[bytes, Entry]:
+    async def _read[Entry](self, keys: Sequence[bytes], read: Callable[[bytes], Entry]) -> dict[bytes, Entry]:
         if not keys:
             return {}
         distinct = list(dict.fromkeys(keys))

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import structlog
 from prometheus_client import Counter
@@ -35,7 +35,6 @@ from worker.errors import Unavailable
 
 log = structlog.get_logger(__name__)
 
-ResultT = TypeVar("ResultT")
 _PROBE_INTERVAL = 0.5
 _NO_EVICTION: Final = "noeviction"
 _NO_CLUSTER: Final = "this is a Redis Cluster: its URL must start with redis+cluster://"
@@ -77,7 +76,7 @@ def _risk(info: dict[str, Any]) -> tuple[bool, float]:
     ) / limit if limit else 0.0
 
 
-async def _awaited(call: Callable[[], Awaitable[ResultT]]) -> ResultT:
+async def _awaited[ResultT](call: Callable[[], Awaitable[ResultT]]) -> ResultT:
     return await call()  # tenacity awaits only what a coroutine function returns.
 
 
@@ -126,7 +125,7 @@ class StoreConnection:
         """Fraction of `maxmemory` in use at the last check; 0 without a limit."""
         return self.used_memory / self.max_memory if self.max_memory else 0.0
 
-    async def call_with_retry(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:
+    async def call_with_retry[ResultT](self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:
         """Retry a call until Redis answers.
 
         Raises:
@@ -147,7 +146,7 @@ class StoreConnection:
         except RetryError as error:
             raise Unavailable(f"Redis did not answer, or refused the call, for {self._hold:g} s") from error
 
-    async def attempt(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT | None:
+    async def attempt[ResultT](self, call: Callable[[], Awaitable[ResultT]]) -> ResultT | None:
         """Make an optional call, such as a cache access, without retrying. Return None if Redis is down or fails."""
         if not self.up:
             return None

@@ -76,7 +76,7 @@ def _may_block() -> bool:
     """Return whether writes to standard error can block, as with a pipe, socket or terminal."""
     try:
         return not stat.S_ISREG(os.fstat(sys.stderr.fileno()).st_mode)
-    except (AttributeError, OSError, ValueError):
+    except AttributeError, OSError, ValueError:
         return False
 
 

@@ -26,7 +26,7 @@ class ReplyingBroker(AioPikaBroker):
         self.reply_to: dict[str, tuple[str, str | None]] = {}
         self._queue = queue
 
-    async def listen(self) -> AsyncGenerator[AckableMessage, None]:
+    async def listen(self) -> AsyncGenerator[AckableMessage]:
         """Yield each message from the job queue, after saving its reply address."""
         await self.read_channel.set_qos(prefetch_count=self._qos)
         queue = await self.read_channel.get_queue(self._queue)

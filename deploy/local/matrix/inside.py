@@ -42,5 +42,5 @@ def run(  # noqa: PLR0913 - all describe one command
 
 
 def _environment() -> dict[str, str]:
-    own = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root", "LANG": "C.UTF-8"}
+    own = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root", "LANG": "C.UTF-8"}
     return own | {name: value for name, value in os.environ.items() if _REACHES.fullmatch(name)}

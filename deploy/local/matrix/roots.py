@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -12,11 +13,14 @@ from deploy.local import debian
 FOLDER_VARIABLE: Final = "HEIMDALL_ROOTS"
 """Environment variable naming the folder of the root file systems (default: `heimdall/roots` in the user's cache)."""
 
-PACKAGES: Final = ("ca-certificates", "git", "make", "procps", "python3", "python3-venv", "util-linux")
+PACKAGES: Final = ("ca-certificates", "git", "make", "procps", "util-linux")
 """The Debian packages that README.md lists as prerequisites.
 
 RabbitMQ and Redis are not included, because the first test step installs them.
 """
+
+PYTHON: Final = "opt/python"
+"""Path of conda-forge's Python inside each root file system. Debian 12 and 13 have only older versions."""
 
 TREE: Final = "srv/heimdall"
 """Path of the project's checkout inside each root file system."""
@@ -29,6 +33,7 @@ _COPIED_FROM_HOME: Final = (".config/pip/pip.conf", ".pip/pip.conf", ".npmrc")
 _APT_REACHES: Final = re.compile(r"Acquire::(https?|Retries|ForceIPv4|Check-Valid-Until)\b.*")
 """Pattern of the apt settings needed to reach the mirror. `Check-Valid-Until` is included for snapshot mirrors."""
 _GIT_TIMEOUT_S: Final = 300
+_INSTALL_TIMEOUT_S: Final = 900
 
 
 def folder() -> Path:
@@ -49,8 +54,17 @@ def make(suite: str) -> Path:
         shutil.rmtree(unfinished, ignore_errors=True)
         unfinished.parent.mkdir(parents=True, exist_ok=True)
         debian.bootstrap(suite, unfinished, PACKAGES)
+        _install_python(unfinished)
         unfinished.rename(root)
     return root
+
+
+def _install_python(root: Path) -> None:
+    version = f"{sys.version_info.major}.{sys.version_info.minor}"
+    where = ["--prefix", str(root / PYTHON), "--relocate-prefix", f"/{PYTHON}"]
+    what = ["--channel", "conda-forge", f"python={version}"]
+    debian.run(["micromamba", "create", "--yes", "--quiet", *where, *what], timeout_s=_INSTALL_TIMEOUT_S)
+    (root / f"usr/local/bin/python{version}").symlink_to(f"/{PYTHON}/bin/python{version}")
 
 
 def configure(root: Path) -> None:

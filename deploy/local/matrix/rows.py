@@ -50,7 +50,7 @@ class Row:
         return self.env.get(store.PROGRAM_VARIABLE, "redis-server")
 
 
-_COMPILER: Final = "apt-get install -y --no-install-recommends gcc libc6-dev python3-dev"
+_COMPILER: Final = "apt-get install -y --no-install-recommends gcc libc6-dev"
 _AMQP10: Final = Step("amqp10", f"{_COMPILER} && make amqp10 PYTEST_ARGS=--junitxml={AMQP10_REPORT}", 1800)
 
 ROWS: Final = (

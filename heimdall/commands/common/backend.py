@@ -44,12 +44,12 @@ class BackendOptions:
         with nullcontext(self._here()) if self.is_local else Workers.connected(self._client(timeout)) as backend:
             yield backend
 
-    def open(self, timeout: float | None) -> AbstractAsyncContextManager["HeimdallClient | Here"]:
+    def open(self, timeout: float | None) -> AbstractAsyncContextManager[HeimdallClient | Here]:
         """Load the local model or connect to the broker, for a command that runs its own event loop."""
         return nullcontext(self._here()) if self.is_local else self._client(timeout)
 
     @asynccontextmanager
-    async def _client(self, timeout: float | None) -> AsyncIterator["HeimdallClient"]:
+    async def _client(self, timeout: float | None) -> AsyncIterator[HeimdallClient]:
         from heimdall.client import HeimdallClient  # noqa: PLC0415 - a local command starts sooner without it
 
         try:

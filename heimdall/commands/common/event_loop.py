@@ -2,12 +2,10 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 
-def run_server(server: Coroutine[Any, Any, Result]) -> Result:
+def run_server[Result](server: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine like `asyncio.run`, but on uvloop if that is installed."""
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(server)

@@ -53,7 +53,7 @@ def begins_a_file() -> bool:
     """Whether standard output is a file that is still empty, and not a pipe or a terminal."""
     try:
         status = os.fstat(sys.stdout.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return stat.S_ISREG(status.st_mode) and not status.st_size
 
@@ -64,7 +64,7 @@ def _console(*, stderr: bool, soft_wrap: bool) -> Console:
 
 
 @contextmanager
-def showing_log(console: Console, *, verbose: bool = False) -> Iterator["InputReport"]:
+def showing_log(console: Console, *, verbose: bool = False) -> Iterator[InputReport]:
     """Show the library's log messages on the console. Yield a report for the steps, and finish with its summary.
 
     Debug messages appear only if `verbose` is set.

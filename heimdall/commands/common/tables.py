@@ -46,7 +46,7 @@ def aligned(rows: Sequence[Sequence[str]], right: Sequence[bool]) -> list[str]:
         right: whether each column is right-aligned.
     """
     widths = [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
-    return ["  ".join(map(_padded, row, widths, right)).rstrip() for row in rows]
+    return ["  ".join(map(_padded, row, widths, right, strict=True)).rstrip() for row in rows]
 
 
 def _padded(cell: str, width: int, right: bool) -> str:  # noqa: FBT001 - of a column

@@ -35,7 +35,7 @@ def running_variables() -> dict[str, str]:
         folder = directory()
         variables = json.loads((folder / STATE).read_bytes())["variables"]
         return {str(name): str(value) for name, value in variables.items()} if _locked(folder / LOCK) else {}
-    except (OSError, RuntimeError, ValueError, LookupError, TypeError, AttributeError, ImportError):
+    except OSError, RuntimeError, ValueError, LookupError, TypeError, AttributeError, ImportError:
         return {}
 
 

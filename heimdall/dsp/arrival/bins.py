@@ -46,9 +46,9 @@ def centred(values: Floats) -> Floats:
 def chi2_about_mean(values: Floats, weight: Floats) -> float:
     """Return Σ weight·(value - weighted mean)² for a short vector."""
     numbers, weights = values.tolist(), weight.tolist()
-    mean = sum(map(operator.mul, weights, numbers)) / (sum(weights) or TINY)
+    mean = sum(map(operator.mul, weights, numbers, strict=True)) / (sum(weights) or TINY)
     rests = [number - mean for number in numbers]
-    return float(sum(map(operator.mul, weights, map(operator.mul, rests, rests))))
+    return float(sum(map(operator.mul, weights, map(operator.mul, rests, rests, strict=True), strict=True)))
 
 
 def phasors(start: npt.NDArray[np.float64], step: npt.NDArray[np.float64], count: int) -> npt.NDArray[np.complex64]:
@@ -70,7 +70,7 @@ def phasors(start: npt.NDArray[np.float64], step: npt.NDArray[np.float64], count
     fine = phasor((step[..., None] * np.arange(inner))[..., None, :] + _QUARTER_TURN)
     # (a + jb)·z = a·z + b·jz, as a product of real matrices: twice as fast as broadcasting.
     product = coarse.view(np.float32).reshape(*coarse.shape, 2) @ fine.view(np.float32)
-    return product.view(np.complex64).reshape(*start.shape, -1)[..., :count]
+    return np.reshape(product.view(np.complex64), (*start.shape, -1))[..., :count]
 
 
 def phasor(turns: Floats) -> npt.NDArray[np.complex64]:

@@ -46,7 +46,7 @@ class ArrivalEstimates:
         """Stack all six attributes into one array, in declaration order."""
         return np.array([self.lag_s, self.sigma_s, self.tilt_s, self.coherence, self.offset_hz, self.heard])
 
-    def from_mean(self, unknown_s: float) -> "ArrivalEstimates":
+    def from_mean(self, unknown_s: float) -> ArrivalEstimates:
         """Return a copy whose lags, tilts and offsets are relative to the mean of the detecting receivers.
 
         Receivers that do not detect the signal get zeros, and the sigma `unknown_s`.

@@ -183,7 +183,7 @@ class LogMel:
     def _frames(self, iq: npt.NDArray[np.complex64]) -> npt.NDArray[Any]:
         """Split the signal into frames. Frames that will be cropped are skipped, unless normalisation needs them."""
         spec = self.spec
-        signal = np.abs(iq) if spec.signal == "envelope" else iq.real if spec.signal == "real" else iq
+        signal: npt.NDArray[Any] = np.abs(iq) if spec.signal == "envelope" else iq.real if spec.signal == "real" else iq
         if spec.boundary != "none" and signal.shape[-1] >= spec.n_fft:
             added = [(0, 0), extension(signal.shape[-1], spec.n_fft, spec.hop, spec.boundary)]
             signal = np.pad(signal, added, "reflect") if spec.boundary == "centre_reflect" else np.pad(signal, added)

@@ -24,6 +24,11 @@ _COSINE_SUM: Final[dict[Window, tuple[float, ...]]] = {
 }
 _UNBUFFERED: Final = 16
 """The smallest ufunc buffer size that numpy allows, which effectively disables buffering."""
+_SIMD_LANES: Final = 4
+"""SciPy transforms this many frames at once, and any remainder with another algorithm, which rounds differently.
+
+The frames are padded to a multiple, so that a spectrogram, and thus its cache key, does not depend on its batch.
+"""
 
 
 def periodic_window(window: Window, n_fft: int) -> npt.NDArray[np.float64]:
@@ -105,22 +110,26 @@ def frame_power(
         power: float32 (…, frames, bins), overwritten with the result.
     """
     windowed = _windowed(frames, window)
-    spectrum = (
+    spectra = (
         scipy.fft.rfft(windowed, axis=-1, overwrite_x=True)
         if sides == "one"
         else scipy.fft.fft(windowed, axis=-1, overwrite_x=True)
     )
+    spectrum = spectra[: power.size // power.shape[-1]].reshape(power.shape)
     components = spectrum.view(np.float32)
     np.square(components, out=components)
     np.add(spectrum.real, spectrum.imag, out=power)
 
 
 def _windowed(frames: npt.NDArray[Any], window: npt.NDArray[Any]) -> npt.NDArray[Any]:
-    """Multiply each frame by the window, and return the result as a new contiguous array."""
+    """Multiply each frame by the window, and return one row per frame, followed by rows of zeros as padding."""
     common = np.promote_types(frames.dtype, window.dtype)
     frames, window = frames.astype(common, copy=False), window.astype(common, copy=False)
+    count = frames.size // len(window)
+    rows = np.empty((count + -count % _SIMD_LANES, len(window)), common)
+    rows[count:] = 0
     with np.errstate():  # Restores the size of the buffer.
         # numpy would first copy the overlapping frames into its buffer, which takes as long as the product.
         np.setbufsize(_UNBUFFERED)
-        product: npt.NDArray[Any] = np.multiply(frames, window, order="C")
-    return product
+        np.multiply(frames, window, out=rows[:count].reshape(frames.shape))
+    return rows

@@ -350,7 +350,7 @@ def _unpacked(chunk: FileBytes, changed_ns: int, filters: tuple[int, ...], size:
                 body = zlib.decompressobj().decompress(body, size + _CHECKSUM_BYTES + 1)
             else:  # The first bytes of all samples come first, then the second ones.
                 body = np.frombuffer(body, np.uint8, size).reshape(2 * dtype.itemsize, -1).T.tobytes() + body[size:]
-    except (zlib.error, ValueError):
+    except zlib.error, ValueError:
         body = b""
     if len(body) != size:
         raise CaptureError(f"{chunk.path}: its compressed samples are damaged")

@@ -6,6 +6,7 @@ are read in pieces.
 
 import math
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -136,8 +137,8 @@ def correlations(
     reader = _FrameReader(capture, first, skipped, offsets_hz, frame)
     power = np.zeros((len(skipped), len(bins)))
     cross = np.zeros((len(pairs), slices, len(bins)), np.complex64)
-    for index in range(slices):
-        for start, count in _pieces(edges[index], min(edges[index + 1], edges[index] + most), frame * len(skipped)):
+    for index, (begin, end) in enumerate(pairwise(edges.tolist())):
+        for start, count in _pieces(begin, min(end, begin + most), frame * len(skipped)):
             spectra = reader.spectra(start, count, bins)
             power += (np.abs(spectra) ** 2).sum(axis=1)
             for sums, (a, b, _) in zip(cross, pairs, strict=True):
@@ -164,7 +165,7 @@ class _FrameReader:
         first = self._first + int(start) * hop
         stop = first + (count + 1) * hop
         if self._skipped.max() <= stop - first:
-            rows = self._capture.read(first, stop + self._skipped.max())
+            rows = self._capture.read(first, stop + int(self._skipped.max()))
             samples = np.array([row[skip : skip + stop - first] for row, skip in zip(rows, self._skipped, strict=True)])
         else:  # Clocks that are far apart.
             spans = enumerate(self._skipped)

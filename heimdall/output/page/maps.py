@@ -195,7 +195,7 @@ class Overview:
             self._draw(drawing, symbols if len(symbols) <= _SYMBOLS_UP_TO else [], circles)
         return _figures(figures) + self._track_list()
 
-    def _extend(self, positions: "array[float]", at: Position) -> None:
+    def _extend(self, positions: array[float], at: Position) -> None:
         positions.extend(at)
         if self._is_monitor and len(positions) > 4 * _KEPT:
             del positions[: -2 * _KEPT]
@@ -314,7 +314,7 @@ def _frame(fix: Fix) -> Frame | None:
     return partial(local_xy_m, fix) if fix.local_position else None
 
 
-def _positions(pairs: "array[float]") -> Array:
+def _positions(pairs: array[float]) -> Array:
     return np.array(pairs).reshape(-1, 2)
 
 

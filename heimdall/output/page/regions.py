@@ -73,7 +73,7 @@ def regions_of(fix: Fix) -> list[Region]:
     try:
         with np.errstate(all="raise", under="ignore"):
             cost = _Cost(fix, arrivals, np.array(own.covariance_m2))
-    except (np.linalg.LinAlgError, FloatingPointError):  # Receivers at one place, or an ellipse of no size.
+    except np.linalg.LinAlgError, FloatingPointError:  # Receivers at one place, or an ellipse of no size.
         return []
     outline = np.array(ellipse_ring(fix.position, ellipse_at(own.ellipse, LEVELS[0])))
     reached = np.sqrt(np.abs(np.square(cost.residuals(*outline.T)).sum(axis=-1) - cost.least) / _rise(LEVELS[0]))

@@ -83,7 +83,7 @@ class Callers:
         seconds: float,
         timeout_s: float = _DEFAULT_TIMEOUT_S,
         samples: int = 1024,
-    ) -> "asyncio.Future[list[Call]]":
+    ) -> asyncio.Future[list[Call]]:
         """Begin calls at a steady rate. Return when the last has begun, with a future of them all."""
         began, calls = time.monotonic(), []
         for number in range(round(per_s * seconds)):

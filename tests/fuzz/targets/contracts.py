@@ -56,7 +56,7 @@ def _plan(contract: ModelContract) -> str:
         Admission(contract)
         if _filters(contract) <= _MAX_FILTERS:
             FeaturePlan(contract)
-    except (ValueError, ShapelyError):  # `load_version` converts these to a rejection.
+    except ValueError, ShapelyError:  # `load_version` converts these to a rejection.
         return REFUSED
     return TAKEN
 

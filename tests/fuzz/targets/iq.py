@@ -57,7 +57,7 @@ def run(data: bytes) -> str:
     body = memoryview(data)[_HEADER:]
     try:
         samples = decode(body, datatype, channels)[0]
-    except (MalformedIq, NonFiniteIq):
+    except MalformedIq, NonFiniteIq:
         return REFUSED
     assert samples.shape == (channels, len(body) // (datatype.sample_bytes * channels)), samples.shape
     assert samples.dtype == np.complex64

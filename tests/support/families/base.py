@@ -65,7 +65,7 @@ class Scene:
     iq: NDArray[np.complex64]
     places: tuple[Place, ...]
 
-    def of(self, rows: Sequence[int]) -> "Scene":
+    def of(self, rows: Sequence[int]) -> Scene:
         """Return a scene with only the receivers at the given row indices."""
         return Scene(self.iq[list(rows)], tuple(self.places[row] for row in rows))
 
@@ -164,7 +164,7 @@ class Family:
             "atol": self.tolerance,
         }
 
-    def with_contract(self, **changes: Any) -> "Family":
+    def with_contract(self, **changes: Any) -> Family:
         """Return a copy of this model with some contract fields replaced."""
         return replace(self, contract=self.contract | changes)
 

@@ -44,8 +44,7 @@ class Session:
 async def test_amqp_session_is_replaced_if_it_is_lost_just_as_a_broker_reply_arrives(steps, monkeypatch):
     """A session is replaced even if it is lost at the moment when a reply from the broker arrives.
 
-    This case needs care because in Python 3.11, `asyncio.wait_for` ignores a cancellation that comes just after a
-    result.
+    This case needs care because a library may ignore a cancellation that comes just after a result.
     """
     monkeypatch.setattr(reconnecting, "_FIRST_PAUSE_S", 0.0)
     sessions = []

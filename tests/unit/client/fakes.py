@@ -204,7 +204,7 @@ class Proxy:
             while data := await reader.read(65536):
                 await self.thawed.wait()
                 writer.write(data)
-        except (ConnectionError, RuntimeError):  # The connection was aborted or closed.
+        except ConnectionError, RuntimeError:  # The connection was aborted or closed.
             pass
         finally:
             writer.close()

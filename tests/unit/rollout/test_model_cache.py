@@ -209,7 +209,7 @@ def test_unreadable_cache_falls_back_to_the_registry(registry, home, cache, monk
         return stat(self, **options)
 
     monkeypatch.setattr(Path, "stat", fail)
-    monkeypatch.setattr(Path, "is_dir", fail)  # Since Python 3.14, it does not use `stat`.
+    monkeypatch.setattr(Path, "is_dir", fail)  # It does not use `stat`.
     assert use(cache, registry.record) == ["contract.json", "model.onnx"]
     assert registry.downloads == 2
 

@@ -45,7 +45,7 @@ def alive(pid: int) -> bool:
     """Return whether a process is running, counting zombies as dead."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):  # It ended before the file was opened, or before it was read.
+    except FileNotFoundError, ProcessLookupError:  # It ended before the file was opened, or before it was read.
         return False
 
 

@@ -181,7 +181,7 @@ async def test_call_never_receives_the_reply_of_a_cancelled_call(server, station
 async def test_health_monitor_stops_whenever_it_is_cancelled(server):
     """The health monitor always stops when it is cancelled.
 
-    This needs care because in Python 3.11, the `asyncio.wait_for` inside redis-py occasionally swallows a cancellation.
+    This needs care because redis-py may swallow a cancellation.
     """
     for steps in range(200):
         probe = Station(server.url)

@@ -243,7 +243,7 @@ async def test_standalone_redis_behind_a_sentinel_or_cluster_url_is_reported(red
 async def test_no_cancellation_is_swallowed_on_a_cluster(cluster):
     """Cancelling a call to a Redis cluster always takes effect.
 
-    In Python 3.11, redis-py may swallow a cancellation, which would leave a client polling.
+    redis-py may swallow a cancellation, which would leave a client polling.
     """
     async with Outcomes(cluster.url("client")) as outcomes:
         await outcomes.stored("absent")

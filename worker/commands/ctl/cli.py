@@ -203,7 +203,7 @@ def _user(url: str) -> str:
         raise typer.BadParameter(str(error)) from None
     try:
         return user or getuser()
-    except (KeyError, OSError):  # The user id has no entry in the system, as in many containers.
+    except KeyError, OSError:  # The user id has no entry in the system, as in many containers.
         return f"user id {os.getuid()}"
 
 

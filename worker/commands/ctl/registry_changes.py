@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable
-from typing import Any, Concatenate, ParamSpec
+from typing import Any, Concatenate
 
 from heimdall.errors import ModelRejected
 from worker.commands.ctl.order import Change, Choice, Promotion
@@ -28,12 +28,10 @@ from worker.rollout.plan import (
 )
 from worker.rollout.registry.roles import staged_role
 
-_Params = ParamSpec("_Params")
 
-
-def _changing(
-    act: Callable[Concatenate["Rollouts", _Params], list[str]],
-) -> Callable[Concatenate["Rollouts", _Params], Change]:
+def _changing[**Params](
+    act: Callable[Concatenate[Rollouts, Params], list[str]],
+) -> Callable[Concatenate[Rollouts, Params], Change]:
     """Decorate a method so that its registry writes form one undoable change.
 
     The method returns a list of messages, which the decorator wraps in a `Change`.

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import orjson
 import typer
@@ -21,8 +21,6 @@ from worker.commands.dead.letter import CODES, DIAGNOSTICS_VERSION, Letter, Sele
 from worker.commands.dead.queue import MAX_LETTERS
 from worker.errors import Unavailable
 from worker.rollout.registry.client import Registry
-
-ResultT = TypeVar("ResultT")
 
 app = command_app(
     name="dead",
@@ -149,7 +147,7 @@ def explain(  # noqa: PLR0913 - a command's options
         raise typer.Exit(ExitCode.UNREACHABLE if isinstance(explanation.missing, Unavailable) else ExitCode.FAILED)
 
 
-def _run(action: Coroutine[Any, Any, ResultT]) -> ResultT:
+def _run[ResultT](action: Coroutine[Any, Any, ResultT]) -> ResultT:
     silence_amqp()
     try:
         return asyncio.run(action)

@@ -106,5 +106,5 @@ def _has_input() -> bool:
     """Return whether standard input can be read without blocking."""
     try:
         return bool(select.select([sys.stdin], [], [], 0)[0])
-    except (OSError, TypeError, ValueError):  # It is closed, or not a file.
+    except OSError, TypeError, ValueError:  # It is closed, or not a file.
         return True

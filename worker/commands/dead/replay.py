@@ -116,7 +116,7 @@ def judge(stored: bytes, letter: Letter) -> StoredState:
     try:
         document = orjson.loads(stored)
         digest, is_error = document.get("input_digest"), "code" in document
-    except (orjson.JSONDecodeError, AttributeError):
+    except orjson.JSONDecodeError, AttributeError:
         return StoredState.TAKEN
     if digest is not None and digest != letter.input_digest:
         return StoredState.TAKEN
@@ -293,7 +293,7 @@ class Replay:
 def unwritable(message: aio_pika.Message) -> str | None:
     """Return the reason why a message cannot be encoded, or None if it can.
 
-    The AMQP library decodes some header values that it cannot encode again.
+    For example, a value from a header of the dead letter may be too long for a message property.
     """
     try:
         message.properties.marshal()

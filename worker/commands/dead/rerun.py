@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from pydantic import ValidationError
 
@@ -30,8 +30,6 @@ from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion
 
 _BROKEN: Final = "broken"
-
-ResultT = TypeVar("ResultT")
 
 
 class StepFailed(Exception):
@@ -80,7 +78,7 @@ class Rerun:
         outputs = self._step("inference", lambda: _infer(model, tensors), _describe_outputs)
         self._step("fix", lambda: _read_fix(model, job, item, tensors | outputs), _describe_fix)
 
-    def _step(self, name: str, work: Callable[[], ResultT], describe: Callable[[ResultT], str]) -> ResultT:
+    def _step[ResultT](self, name: str, work: Callable[[], ResultT], describe: Callable[[ResultT], str]) -> ResultT:
         where = {"step": name} | ({} if self.sample is None else {"sample": self.sample})
         self.tell(where | {"begins": True})
         started = time.perf_counter()

@@ -211,7 +211,7 @@ def _deviation(got: list[Any], expected: list[Any], tolerance: Tolerance) -> flo
     """Return an output's error as a multiple of its tolerance, or infinity if the values cannot be compared."""
     try:
         values, wanted = np.asarray(got, np.float64), np.asarray(expected, np.float64)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return np.inf
     return in_tolerances(values, wanted, tolerance) if values.shape == wanted.shape else np.inf
 

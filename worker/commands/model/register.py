@@ -161,7 +161,7 @@ def _reload(wanted: Registration, console: Console) -> bool:
 def _has_production(registry: Registry) -> bool:
     try:
         return PRODUCTION in registry.view().aliases
-    except (ModelRejected, NoRegistry):  # The registered model does not exist yet.
+    except ModelRejected, NoRegistry:  # The registered model does not exist yet.
         return False
 
 

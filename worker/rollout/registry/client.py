@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from heimdall.errors import HeimdallError, ModelRejected
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
@@ -58,8 +58,6 @@ _MAX_REASON: Final = 800
 The text is stored as JSON in an MLflow tag, which some MLflow versions limit to 5,000 characters. The maximum leaves
 room for JSON escapes, such as the six characters of a Unicode escape.
 """
-
-ResultT = TypeVar("ResultT")
 
 
 class Registry:
@@ -263,7 +261,7 @@ class Registry:
             )
         return self._ask(lambda: database.migrate(self._uri), "the migration failed")
 
-    def _ask(
+    def _ask[ResultT](
         self, request: Callable[[], ResultT], failing: str = "the registry does not answer", *, creates: bool = False
     ) -> ResultT:
         try:

@@ -75,7 +75,7 @@ class Downloader:
         if embedded := self._structure().metadata.get(METADATA_KEY):
             (file.with_name(OVERRIDDEN_NAME) if file.exists() else file).write_bytes(embedded.encode())
 
-    def _structure(self) -> "OnnxFile":
+    def _structure(self) -> OnnxFile:
         from worker.rollout.onnx_file import OnnxFile, read_onnx  # noqa: PLC0415 - the service never imports onnx
 
         try:

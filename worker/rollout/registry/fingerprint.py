@@ -111,7 +111,7 @@ async def _of_server(address: str, name: str) -> str | None:
                 if orjson.loads(body).get("next_page_token"):  # Changes of the other versions would be missed.
                     return None
                 digest.update(body)
-    except (aiohttp.ClientError, OSError, TimeoutError, ValueError):
+    except aiohttp.ClientError, OSError, TimeoutError, ValueError:
         return None
     return digest.hexdigest()
 

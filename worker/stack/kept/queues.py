@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from worker.stack.errors import StartFailed
 from worker.stack.kept.folder import write_private
@@ -31,8 +31,6 @@ _UNKNOWN: Final = "0.0"
 
 The number is lower than any real version, so the folder is backed up before use, as for an upgrade.
 """
-
-Node = TypeVar("Node")
 
 
 def series(version: str) -> tuple[int, ...]:
@@ -63,7 +61,9 @@ def _version(folder: Path) -> str:
 
 
 @contextmanager
-def with_queues(home: Home, version: str, node_in: Callable[[Path], AbstractContextManager[Node]]) -> Iterator[Node]:
+def with_queues[Node](
+    home: Home, version: str, node_in: Callable[[Path], AbstractContextManager[Node]]
+) -> Iterator[Node]:
     """Run a RabbitMQ node with a data folder that is compatible with it, and report any unused data folders.
 
     Args:
@@ -98,7 +98,7 @@ def with_queues(home: Home, version: str, node_in: Callable[[Path], AbstractCont
         yield node
 
 
-def _reopened(exits: ExitStack, node: AbstractContextManager[Node], folder: Path) -> Node:
+def _reopened[Node](exits: ExitStack, node: AbstractContextManager[Node], folder: Path) -> Node:
     try:
         return exits.enter_context(node)
     except StartFailed as error:
@@ -108,7 +108,7 @@ def _reopened(exits: ExitStack, node: AbstractContextManager[Node], folder: Path
         ) from error
 
 
-def _upgraded(
+def _upgraded[Node](
     exits: ExitStack, node: AbstractContextManager[Node], earlier: Queues, version: str
 ) -> tuple[Node, Path] | None:
     """Back up data written by an older RabbitMQ version, then start the node to upgrade that data.

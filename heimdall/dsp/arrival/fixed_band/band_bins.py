@@ -57,7 +57,7 @@ class BandBins:
     runs: tuple[int, ...]
 
     @classmethod
-    def of(cls, bands: Sequence[Band], n_fft: int, sample_rate_hz: float, max_lag_s: float) -> "BandBins":
+    def of(cls, bands: Sequence[Band], n_fft: int, sample_rate_hz: float, max_lag_s: float) -> BandBins:
         """Select the bins of an `n_fft`-point DFT.
 
         Raises:

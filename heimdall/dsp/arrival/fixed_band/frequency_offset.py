@@ -48,7 +48,7 @@ class OffsetSearch:
     sample_rate_hz: float
 
     @classmethod
-    def of(cls, spec: ArrivalSpec, n_samples: int, sample_rate_hz: float, lags_s: Floats) -> "OffsetSearch":
+    def of(cls, spec: ArrivalSpec, n_samples: int, sample_rate_hz: float, lags_s: Floats) -> OffsetSearch:
         """Build the frequency-offset search for recordings of `n_samples` and the given lags."""
         segment = min(segment_length(sample_rate_hz, spec.max_offset_hz), n_samples)
         n_fft = scipy.fft.next_fast_len(segment + int(np.ceil(spec.max_lag_s * sample_rate_hz)))

@@ -39,7 +39,7 @@ class SignalToNoise:
     bins: BandBins
 
     @classmethod
-    def of(cls, spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> "SignalToNoise":
+    def of(cls, spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> SignalToNoise:
         """Build the SNR estimator for recordings of `n_samples`."""
         resolving = int(np.ceil(MIN_BANDWIDTH_TIMES * sample_rate_hz / spec.bandwidth_hz))
         size = min(scipy.fft.next_fast_len(max(_MIN_SAMPLES, resolving)), n_samples)
@@ -88,7 +88,8 @@ def own_sigma(
     least_s2 = 1 / np.maximum(greatest, TINY)
     shared = np.maximum(_shared(covariance_s2, weight, least_s2), _MIN_SHARE * least_s2)
     variance = np.where(is_reference, shared, np.maximum(pair_variance_s2 - shared, _MIN_SHARE * pair_variance_s2))
-    return np.where(greatest > 0, np.minimum(np.sqrt(variance), unknown_s), unknown_s)
+    sigma_s: Floats = np.where(greatest > 0, np.minimum(np.sqrt(variance), unknown_s), unknown_s)
+    return sigma_s
 
 
 def _shared(covariance: Floats, weight: Floats, least: Floats) -> Floats:

@@ -98,7 +98,7 @@ class Detection:
         """The number of receivers that detect the signal with an unambiguous lag."""
         return int(np.count_nonzero(self.heard & (self.ambiguity_s2 == 0)))
 
-    def with_rows(self, rows: list[int], other: "Detection") -> "Detection":
+    def with_rows(self, rows: list[int], other: Detection) -> Detection:
         """Return a copy in which the receivers `rows` take their results from another detection.
 
         `other` must hold the reference first, followed by those receivers.
@@ -110,7 +110,7 @@ class Detection:
             values[rows] = getattr(other, name)[1:]
         return replace(self, bins=other.bins, **changed)
 
-    def moved(self, rows: list[int], lag_s: Floats, offset_hz: Floats) -> "Detection":
+    def moved(self, rows: list[int], lag_s: Floats, offset_hz: Floats) -> Detection:
         """Return a copy with new lags and frequency offsets for the receivers `rows`."""
         lags_s, offsets_hz = self.lag_s.copy(), self.offset_hz.copy()
         lags_s[rows], offsets_hz[rows] = lag_s, offset_hz

@@ -72,7 +72,7 @@ class Blocks:
     groups: int
 
     @classmethod
-    def of(cls, length: int, bandwidth: float, weakest: float, coherent_bins: int) -> "Blocks":
+    def of(cls, length: int, bandwidth: float, weakest: float, coherent_bins: int) -> Blocks:
         """Choose the block layout for a signal. A weak signal gets longer blocks and fewer frequency groups.
 
         Args:
@@ -131,7 +131,8 @@ class Blocks:
 
 def mixing_windows(window: npt.NDArray[np.float32], turns_per_sample: Floats) -> Samples:
     """Return one complex window per receiver, which also shifts the frequency by its `turns_per_sample`."""
-    return phasors(np.zeros(len(turns_per_sample)), turns_per_sample, len(window)) * window
+    windows: Samples = phasors(np.zeros(len(turns_per_sample)), turns_per_sample, len(window)) * window
+    return windows
 
 
 def block_spectra(iq: Sequence[Samples], windows: Samples, hop: int, first_bin: int, bins: int) -> Samples:

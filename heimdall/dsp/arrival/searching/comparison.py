@@ -142,7 +142,7 @@ class Comparison:
         self._cells_left = _JOB_CELLS // spec.windows
         self._test_cells = min(_TEST_CELLS, self._cells_left // _MIN_TESTS)
 
-    def of(self, recordings: AlignedRecordings) -> "Comparison":
+    def of(self, recordings: AlignedRecordings) -> Comparison:
         """Return a `Comparison` for other recordings that inherits the remaining computation budget."""
         other = Comparison(recordings, self._spec)
         other._cells_left = self._cells_left

@@ -22,7 +22,7 @@ class LineFit:
     variance: Floats
 
     @classmethod
-    def of(cls, weight: Floats, frequency_hz: Floats) -> "LineFit":
+    def of(cls, weight: Floats, frequency_hz: Floats) -> LineFit:
         """Set up a fit with the given weights, whose first two axes are those of `frequency_hz`."""
         omega = (2 * np.pi * (frequency_hz - frequency_hz[0])).reshape(*frequency_hz.shape, *[1] * (weight.ndim - 2))
         lever = omega - (weight * omega).sum(axis=0) / weight.sum(axis=0)

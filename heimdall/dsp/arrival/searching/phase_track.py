@@ -89,7 +89,7 @@ class _Slopes(NamedTuple):
     def information(self) -> Floats:
         return self.normal[..., 0, 0]
 
-    def weighted(self, trust: Floats) -> "_Slopes":
+    def weighted(self, trust: Floats) -> _Slopes:
         return _Slopes(self.normal * trust[..., None, None], self.right * trust[..., None])
 
     def solve(self, between: Floats) -> tuple[Floats, Floats]:

@@ -68,7 +68,7 @@ def first_jump(segments: Sequence[Segment], width_hz: float, rate_hz: float) -> 
     for before, after in pairwise(segments):
         steps_s = _changes(before.delays, after.delays, min(_AGREE_LOBE / width_hz, _JUMP_SAMPLES / rate_hz))
         changed = np.flatnonzero(steps_s)
-        if len(changed) == 1 and _others_stay(before.delays, after.delays, changed[0]):
+        if len(changed) == 1 and _others_stay(before.delays, after.delays, int(changed[0])):
             return Jump(before.delays.rows[changed[0]], float(steps_s[changed[0]]) * rate_hz, after.span[0] / rate_hz)
     return None
 

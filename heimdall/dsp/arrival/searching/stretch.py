@@ -38,7 +38,7 @@ class Slopes(NamedTuple):
     weight: Floats
 
     @staticmethod
-    def of(parts: Sequence[Delays]) -> "Slopes":
+    def of(parts: Sequence[Delays]) -> Slopes:
         """Estimate the drift rates from the per-block lags of one or more measurements."""
         if len(parts) == 1:
             return lag_slopes(*parts[0].blocks)

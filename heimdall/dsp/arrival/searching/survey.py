@@ -274,7 +274,7 @@ class SignalSurvey:
         span = (min(start, proposal.span[0]), max(stop, proposal.span[1]))
         return replace(proposal, bands=tuple(self._band(run, 0.0) for run in runs), span=span, bursts=())
 
-    def _regions(self, steady: "_Spectrum") -> Iterator[tuple[Span, Span | None]]:
+    def _regions(self, steady: _Spectrum) -> Iterator[tuple[Span, Span | None]]:
         """Yield each candidate's range of bins, with its range of spectrogram rows if that is known."""
         for rank in range(_STEADY_BANDS):
             if (bins := steady.take_band()) is None:

@@ -108,7 +108,7 @@ def _one_by_one(model: Model, batch: Batch) -> str:
     for row, label in enumerate(batch.labels):
         try:
             run_batch(model, batch.part([row]))
-        except (RuntimeError, ValueError):
+        except RuntimeError, ValueError:
             failing.append(label)
     if not failing:
         return (

@@ -110,7 +110,7 @@ def _deviation(got: NDArray[np.generic], name: str, golden: Golden, where: str, 
     """
     try:
         wanted = np.asarray(golden.expected[name], dtype=np.float64)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         report.fail(CHECK, f"{where}: the expected output is not a rectangular array of numbers", "correct it")
         return None
     values = np.asarray(got, dtype=np.float64)

@@ -176,7 +176,7 @@ class Batch:
     origins: tuple[tuple[float, float] | None, ...]
     unheard: frozenset[str] = frozenset()
 
-    def part(self, rows: Sequence[int]) -> "Batch":
+    def part(self, rows: Sequence[int]) -> Batch:
         """Return a new batch that contains only the given rows."""
         tensors = {name: tensor[list(rows)] for name, tensor in self.tensors.items()}
         labels, origins = tuple(self.labels[row] for row in rows), tuple(self.origins[row] for row in rows)

@@ -71,7 +71,7 @@ def _quantise(order: Line, tell: Tell) -> Comparison:
     tell({"begins": "reading recordings"})
     reader = ExampleReader(FeatureExtractor(original.contract), needs_truth=False)
     # Neighbours in a folder are alike, and only some of a large folder are read.
-    files = deque(Path(file) for file in np.random.default_rng(_SEED).permutation(order["recordings"]))
+    files = deque(Path(str(file)) for file in np.random.default_rng(_SEED).permutation(order["recordings"]))
     try:
         batches = _calibration_batches(reader, files, original.contract)
         tell({"begins": "calibrating"})
@@ -95,7 +95,7 @@ def _converting() -> Iterator[None]:
     """Report a failure of the converters as a limit of theirs. They raise exceptions of many types."""
     try:
         yield
-    except (MemoryError, OSError):
+    except MemoryError, OSError:
         raise
     except Exception as error:
         raise CannotQuantise(f"ONNX Runtime cannot convert this graph: {reason_of(error)}") from error

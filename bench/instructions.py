@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.workloads import WORKLOADS
-from heimdall.model.files import MODEL_NAME
+from heimdall.inference.model.files import MODEL_NAME
 
 BATCH: Final = 32
 _BATCHES: Final = 4

@@ -22,23 +22,23 @@ import uvloop
 
 from bench.instructions import BATCH
 from bench.workloads import WORKLOADS, Workload
-from heimdall.model.files import MODEL_NAME, file_digest
-from heimdall.store.client import RedisClient
+from heimdall.inference.model.files import MODEL_NAME, file_digest
+from heimdall.infra.redis.client import RedisClient
 from worker.amqp.direct_reply import ReplyNodes
-from worker.amqp.frames import ACK, MULTIPLE
-from worker.amqp.message import read_delivery_frames
-from worker.amqp.publishing import Confirm, Publication, Publisher
+from worker.amqp.protocol.frames import ACK, MULTIPLE
+from worker.amqp.protocol.message import read_delivery_frames
+from worker.amqp.protocol.publishing import Confirm, Publication, Publisher
 from worker.amqp.session import AmqpSession
-from worker.batch.lanes import Batch, NormalLane
+from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
+from worker.batch.scheduling.lanes import Batch, NormalLane
 from worker.batch.settle import AnswerPolicy, Settler
-from worker.batch.version_monitor import VersionMonitor
 from worker.jobs.delivery import Delivery, read_delivery
-from worker.memory import tune_memory
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.load.loading import LoadOptions, load_version
 from worker.rollout.plan import Rollout, VersionRecord
 from worker.rollout.versions import Models, ModelVersion
+from worker.runtime.memory import tune_memory
 from worker.store.connection import StoreConnection
 from worker.store.outcomes import OutcomeStore
 from worker.store.recent import RecentIndex

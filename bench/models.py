@@ -23,7 +23,7 @@ from onnx import TensorProto, helper, numpy_helper
 
 from bench.recipe import RawJob, Recipe
 from examples.training.features import LOG_MEL_INPUT, MASK_INPUT
-from heimdall.model.contract.document import METADATA_KEY
+from heimdall.inference.contract.document import METADATA_KEY
 from heimdall.simulation.network import NORTHWEST
 
 SAMPLE_RATE_HZ: Final = 48_000.0
@@ -94,7 +94,7 @@ def quantise(original: Path, sigmf: str, bodies: Sequence[bytes], path: Path) ->
             Path(folder, f"{number}.sigmf-meta").write_text(sigmf)
             Path(folder, f"{number}.sigmf-data").write_bytes(body)
         command = ["model", "quantize", str(original), folder, "-o", str(path), "--force"]
-        subprocess.run([sys.executable, "-m", "heimdall.cli", *command], check=True)
+        subprocess.run([sys.executable, "-m", "heimdall_apps.cli", *command], check=True)
     return path
 
 

@@ -13,10 +13,10 @@ import redis
 
 from bench.processes import named
 from bench.workloads import Workload
+from heimdall_apps.stack.stack import Stack
 from worker.amqp.topology import Topology
 from worker.config import Settings
 from worker.rollout.registry.client import Registry
-from worker.stack import Stack
 
 AMQP_PORT: Final = 5672
 _STEP_S: Final = 30.0

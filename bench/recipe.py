@@ -16,31 +16,31 @@ import onnxruntime as ort
 import orjson
 from numpy.typing import NDArray
 
-from heimdall.dsp.datatypes import decode
-from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
-from heimdall.geo.geojson import FixIdentity, feature_collections
-from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
-from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import JobDataset
-from heimdall.locating.fixes import JobSpec, read_fixes
-from heimdall.locating.loading import load_model
-from heimdall.locating.members import Members
-from heimdall.locating.results import LocatedJob, result_members
-from heimdall.locating.runs import Run, StepTimes, samples_of
-from heimdall.model.admission import Admission
-from heimdall.model.contract.document import METADATA_KEY, ModelContract
-from heimdall.model.contract.inputs import LogMelInput, ReceiverMaskInput
-from heimdall.model.contract.receivers import Slots
-from heimdall.model.model import Model
-from heimdall.model.outputs import Estimate, read_outputs
-from heimdall.model.receiver_rows import TOGETHER_IQ
-from heimdall.model.session import SessionOptions
+from heimdall.inference.contract.document import METADATA_KEY, ModelContract
+from heimdall.inference.contract.inputs import LogMelInput, ReceiverMaskInput
+from heimdall.inference.contract.receivers import Slots
+from heimdall.inference.features.receiver_rows import TOGETHER_IQ
+from heimdall.inference.fields.json_fields import Members
+from heimdall.inference.fixes import JobSpec, read_fixes
+from heimdall.inference.model.admission import Admission
+from heimdall.inference.model.loading import load_model
+from heimdall.inference.model.model import Model
+from heimdall.inference.model.outputs import Estimate, read_outputs
+from heimdall.inference.model.session import SessionOptions
+from heimdall.inference.parsing.reading import read_json, read_sigmf
+from heimdall.inference.parsing.recording import JobDataset
+from heimdall.inference.results import LocatedJob, result_members
+from heimdall.inference.runs import Run, StepTimes, samples_of
+from heimdall.numerics.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
+from heimdall.numerics.geo.geojson import FixIdentity, feature_collections
+from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.signal.datatypes import decode
+from heimdall.numerics.signal.spectrogram.log_mel import LogMel
 from heimdall.wire.events import COMPLETE
 from heimdall.wire.job import DEFAULT_CONFIDENCE, JobHeaders
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
-from worker.memory import tune_memory
+from worker.runtime.memory import tune_memory
 
 Tensors = dict[str, NDArray[np.generic]]
 Rows = dict[str, NDArray[np.generic]]

@@ -18,7 +18,7 @@ from bench.report import OWN_CORES, Turns
 from bench.subjects import HEIMDALL, RunConditions, Running, Subject, running
 from bench.traffic.control import Traffic
 from bench.workloads import Workload
-from worker.stack import LocalStackError
+from heimdall_apps.stack.errors import LocalStackError
 
 CONNECTIONS: Final = 100
 NORMAL, OVERLOAD = 0.7, 1.2

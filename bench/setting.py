@@ -6,8 +6,8 @@ import re
 from pathlib import Path
 
 from docs.markers import release
+from heimdall_apps.stack.broker_release import version_of
 from worker.amqp.connect import connect_to_any
-from worker.amqp.release import version_of
 
 
 def processor() -> str:

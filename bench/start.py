@@ -25,15 +25,17 @@ import psutil
 from bench.models import build
 from bench.recipe import RawJob
 from bench.workloads import WORKLOADS
+from heimdall_apps.stack.broker import rabbitmq
+from heimdall_apps.stack.service import ServiceProcess
+from heimdall_apps.stack.store import redis
 from worker.rollout.registry.client import Registry
-from worker.stack import ServiceProcess, rabbitmq, redis
 
 IMPORT: Final = "import worker.__main__"
 LOAD: Final = """
 import sys, time
 from pathlib import Path
-from heimdall.model.files import MODEL_NAME, file_digest
-from worker.rollout.loading import LoadOptions, load_version
+from heimdall.inference.model.files import MODEL_NAME, file_digest
+from worker.rollout.load.loading import LoadOptions, load_version
 from worker.rollout.plan import VersionRecord
 directory = Path(sys.argv[1])
 record = VersionRecord("heimdall", "1", "production", file_digest(directory / MODEL_NAME), "", None, 0)
@@ -42,7 +44,7 @@ load_version(directory, record, LoadOptions(32))
 print(time.process_time() - began)
 """
 CHILDREN: Final = {
-    "import of a proof's child": "import worker.rollout.proof",
+    "import of a proof's child": "import worker.rollout.load.proof",
     "import of MLflow, in the child that asks": "import mlflow.artifacts, mlflow.tracking",
 }
 

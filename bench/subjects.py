@@ -23,10 +23,10 @@ from bench.report import COMMIT_PREFIX, WORKER, WORKER_UNQUANTISED
 from bench.traffic.requests import Address
 from bench.workloads import Workload
 from heimdall.wire.events import EXCHANGE as EVENTS
+from heimdall_apps.stack.errors import StartFailed
+from heimdall_apps.stack.process import OwnedProcess
 from worker.amqp.prefetch import MOST_CONSUMERS
 from worker.config import Settings
-from worker.stack import StartFailed
-from worker.stack.process import OwnedProcess
 
 MAX_BATCH: Final = 32
 WINDOW_MS: Final = 5.0

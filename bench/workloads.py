@@ -13,11 +13,11 @@ from numpy.typing import NDArray
 
 from bench.models import SAMPLE_RATE_HZ, ModelPlan, build, quantise
 from bench.recipe import RawJob
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
-from heimdall.geo.wgs84 import geodesic_distance_m
+from heimdall.inference.builtin import BUILTIN
+from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.numerics.geo.wgs84 import geodesic_distance_m
 from heimdall.simulation.network import NORTHWEST
 from heimdall.simulation.scenes import EXTENSION
-from heimdall.solver import BUILTIN
 from heimdall.wire.time import format_datetime_ns
 
 MODELS: Final = Path("out/bench/models")

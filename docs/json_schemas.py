@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from pydantic import BaseModel, TypeAdapter
 
-from heimdall.model.contract.document import ModelContract
+from heimdall.inference.contract.document import ModelContract
 from heimdall.wire.claim import CLAIM_HEADER
 from heimdall.wire.control import COMMAND, CommandReply
 from heimdall.wire.events import CompleteEvent, FailedEvent

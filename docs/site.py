@@ -19,8 +19,8 @@ import typer.main
 from typer.cli import get_docs_for_click
 
 from docs.api import api_page
-from heimdall.cli import app
-from heimdall.commands.common.loading import LazyCommands
+from heimdall_apps.cli.loading import LazyCommands
+from heimdall_apps.cli.main import app
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 _LINK: Final = re.compile(r"\]\((?!https?:|mailto:)([^)#\s]+)")

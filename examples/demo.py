@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Literal
 
-from heimdall.cli import app
-from heimdall.demo.locating import locate_all
-from heimdall.demo.run import WITH_ECHOES
+from heimdall.inference.builtin import BUILTIN
 from heimdall.simulation.network import NETWORKS
 from heimdall.simulation.simulator import Conditions
-from heimdall.solver import BUILTIN
+from heimdall_apps.cli.main import app
+from heimdall_apps.demo.locating import locate_all
+from heimdall_apps.demo.run import WITH_ECHOES
 from worker.rollout.registry.client import Registry
 
 __all__ = ["CONDITIONS", "MODELS", "ModelKind", "locate_all", "register_demo_model", "source_of"]

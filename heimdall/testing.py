@@ -9,18 +9,18 @@ from typing import Any, Final, Self
 
 import orjson
 
-from heimdall.amqp.job_message import JobMessage
-from heimdall.amqp.publisher import Sender
-from heimdall.amqp.reconnecting import Connection
-from heimdall.amqp.replies import RawReply, read_reply
-from heimdall.capture import Capture
-from heimdall.claim_store import ClaimStore
-from heimdall.client import HeimdallClient
+from heimdall.client.asynchronous import HeimdallClient
+from heimdall.client.claim_store import ClaimStore
+from heimdall.client.local import ModelPath, load_here
+from heimdall.client.options import DEFAULT_OUTSTANDING, DEFAULT_PATIENCE_S
+from heimdall.client.steps.queue import is_batch
+from heimdall.client.transport.job_message import JobMessage
+from heimdall.client.transport.publisher import Sender
+from heimdall.client.transport.reconnecting import Connection
+from heimdall.client.transport.replies import RawReply, read_reply
 from heimdall.errors import HeimdallError, LocalizationError, LocalizationTimeout, PublishRefused
-from heimdall.local import ModelPath, load_here
-from heimdall.locating.members import encode_members
-from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_PATIENCE_S
-from heimdall.steps.queue import is_batch
+from heimdall.inference.fields.json_fields import encode_members
+from heimdall.inputs.job.capture import Capture
 from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, ROUTING_KEY, Arrivals, JobHeaders, Priority
 from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, REASON_TABLE, ErrorCode, Problem, error_row
 from heimdall.wire.result import JobResult

@@ -31,10 +31,10 @@ try:
     from pydantic import ValidationError
 
     from worker.config import ENV_PREFIX, Settings, ignored_variables, refusals, unknown_variables
-    from worker.errors import SettingRefused
-    from worker.processes.count import count_processes
-    from worker.processes.front import Front
-    from worker.processes.supervisor import Supervisor
+    from worker.operate.processes.count import count_processes
+    from worker.operate.processes.front import Front
+    from worker.operate.processes.supervisor import Supervisor
+    from worker.runtime.errors import SettingRefused
     from worker.service import Service
     from worker.telemetry import tracing
     from worker.telemetry.logs import configure

@@ -4,40 +4,40 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
-from heimdall.amqp.nodes import Rotation
-from heimdall.model.session import SessionOptions
-from heimdall.store.client import connect
+from heimdall.inference.model.session import SessionOptions
+from heimdall.infra.rabbitmq.nodes import Rotation
+from heimdall.infra.redis.client import connect
 from heimdall.wire.urls import split_urls
 from worker.amqp.connect import on_next_node
 from worker.amqp.session import AmqpSession, open_session
 from worker.amqp.topology import Topology, published_routes
 from worker.batch.answers import Answer
-from worker.batch.cost_model import RunCost
+from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.batch.intake import Intake
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
+from worker.batch.scheduling.cost_model import RunCost
 from worker.batch.settle import AnswerPolicy, Settler
-from worker.batch.version_monitor import VersionMonitor
-from worker.child import ChildLimits
 from worker.config import Settings
-from worker.feedback.examiner import Examiner
 from worker.feedback.feedback import Feedback
 from worker.feedback.keeper import Keeper, KeepPolicy
-from worker.feedback.receivers import ReceiverHealth
-from worker.feedback.trials import Trials
+from worker.feedback.receivers.health import ReceiverHealth
+from worker.feedback.trial.evidence import EvidenceStore
+from worker.feedback.trial.examiner import Examiner
+from worker.feedback.trial.trials import Trials
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import Claims
-from worker.rollout.completion import Completer
-from worker.rollout.loading import LoadOptions
-from worker.rollout.model_cache import ModelCache, kept_view
-from worker.rollout.proof import load_proven
+from worker.rollout.completion.completer import Completer
+from worker.rollout.load.loading import LoadOptions
+from worker.rollout.load.model_cache import ModelCache, kept_view
+from worker.rollout.load.proof import load_proven
+from worker.rollout.load.version_source import VersionSource
 from worker.rollout.registry.process import RegistryProcess
 from worker.rollout.swap import Swapper
-from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models
+from worker.runtime.child import ChildLimits
 from worker.store.cache import OutputCache
 from worker.store.connection import StoreConnection
-from worker.store.evidence import EvidenceStore
 from worker.store.outcomes import OutcomeStore
 from worker.store.recent import RecentIndex
 from worker.store.shares import Shares

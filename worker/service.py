@@ -10,14 +10,13 @@ from typing import Any, Final
 import pyproj  # noqa: F401 - the library imports it late; here it precedes the fork, so processes share it
 import structlog
 
-from heimdall.amqp.watched import CLOSE_TIMEOUT_S
 from heimdall.errors import HeimdallError
-from heimdall.support.tasks import cancel_all
+from heimdall.infra.rabbitmq.watched import CLOSE_TIMEOUT_S
+from heimdall.infra.tasks import cancel_all
 from worker.amqp.broker import Broker
 from worker.amqp.session import AmqpSession
-from worker.batch.fault_check import FaultCheck
-from worker.batch.version_monitor import VersionMonitor
-from worker.child import giving_way
+from worker.batch.fallback.fault_check import FaultCheck
+from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.config import Settings
 from worker.factory import (
     build_feedback,
@@ -30,7 +29,6 @@ from worker.factory import (
     compute_limits,
     session_opener,
 )
-from worker.memory import return_memory_soon, tune_memory
 from worker.operate.control import Control, Identity
 from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Readiness
 from worker.operate.http import HttpServer, Pages
@@ -40,6 +38,8 @@ from worker.operate.relay import RollbackRelay
 from worker.operate.stragglers import StragglerWatch
 from worker.rollout.registry.training_metrics import TrainingMetrics
 from worker.rollout.versions import Models, ModelVersion
+from worker.runtime.child import giving_way
+from worker.runtime.memory import return_memory_soon, tune_memory
 from worker.store.fleet import FleetBoard
 from worker.store.marker import agree_on_marker
 from worker.store.shares import Shares

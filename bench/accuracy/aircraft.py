@@ -105,7 +105,7 @@ def figures(located: Sequence[Located]) -> tuple[float, float, float]:
 
 def _heimdall(arguments: Sequence[str]) -> str:
     backend = sys.argv[1:] if arguments[0] == "locate" else []
-    command = [sys.executable, "-m", "heimdall.cli", *arguments, *backend]
+    command = [sys.executable, "-m", "heimdall_apps.cli", *arguments, *backend]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode > 1:
         sys.exit(done.stderr)

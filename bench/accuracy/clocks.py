@@ -21,10 +21,10 @@ from numpy.typing import NDArray
 from scipy import fft
 
 from heimdall import Calibration, Capture, LocalizationResult, Point, locate, receiver
-from heimdall.calibration.fit import fit_clocks
-from heimdall.calibration.references import from_capture
-from heimdall.dsp.resampling import resample
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.inputs.calibration.fit import fit_clocks
+from heimdall.inputs.calibration.references import from_capture
+from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.numerics.signal.resampling import resample
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns
 
 RATE: Final = 200_000.0

@@ -15,8 +15,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 import heimdall
-from heimdall.geo.local_frame import LocalFrame
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.numerics.geo.local_frame import LocalFrame
+from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S
 
 Floats = NDArray[np.float64]
 

@@ -17,7 +17,7 @@ from geographiclib.geodesic import Geodesic
 from heimdall import Track
 from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.scoring import Scores
-from heimdall.tracking.imm import Array
+from heimdall.numerics.tracking.imm import Array
 
 ORIGIN: Final = (45.0, 7.7)
 SIGMA_M: Final = 16.0

@@ -19,11 +19,11 @@ from numpy.typing import NDArray
 from scipy.interpolate import CubicSpline
 
 from heimdall import Arrival, Arrivals, Calibration, LocalizationResult, Locator, Point, Transmitter
-from heimdall.calibration.fit import fit_clocks
-from heimdall.calibration.references import from_arrivals
 from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.scoring import Scores
-from heimdall.geo.paths import travel_time_s
+from heimdall.inputs.calibration.fit import fit_clocks
+from heimdall.inputs.calibration.references import from_arrivals
+from heimdall.numerics.geo.paths import travel_time_s
 from heimdall.wire.time import NANOSECONDS
 
 PLACES: Final = np.array([(45.45013, 7.60027), (44.75031, 8.20019), (44.80007, 7.05023)])

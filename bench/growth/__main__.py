@@ -24,10 +24,11 @@ _TIMES: Final = 10
 _CHILD: Final = """
 import json, os, re, sys, time
 from pathlib import Path
-import heimdall, heimdall.cli
+import heimdall
+from heimdall_apps.cli.main import app
 
 def command(arguments):
-    if heimdall.cli.app(arguments, standalone_mode=False) not in (None, 0, 1):  # With 1, some job has an error.
+    if app(arguments, standalone_mode=False) not in (None, 0, 1):  # With 1, some job has an error.
         sys.exit(f"failed: heimdall {' '.join(arguments)}")
 
 def upload(query, files):

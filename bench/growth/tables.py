@@ -5,8 +5,8 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.geo.paths import travel_time_s
-from heimdall.geo.wgs84 import enu_to_wgs84
+from heimdall.numerics.geo.paths import travel_time_s
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84
 from heimdall.wire.time import NANOSECONDS
 
 _CENTRE_DEG: Final = (47.0, 8.0)

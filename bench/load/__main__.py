@@ -28,11 +28,11 @@ from bench.workloads import WORKLOADS
 from deploy.local.command import run_command
 from docs import measured
 from docs.measured import PROMISED_MS
-from heimdall.commands.common.messages import silence_amqp
-from heimdall.support.access import TOKEN_VARIABLE
-from worker.amqp.release import priority_note
-from worker.stack.installation import running
-from worker.stack.source import Source
+from heimdall_apps.cli.console.messages import silence_amqp
+from heimdall_apps.stack.broker_release import priority_note
+from heimdall_apps.stack.installation import running
+from heimdall_apps.stack.source import Source
+from heimdall_apps.web.access import TOKEN_VARIABLE
 
 SCENE: Final = Path("examples/scene.sigmf-meta")
 _DEFAULT_RUN: Final = "scene"

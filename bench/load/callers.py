@@ -11,7 +11,7 @@ import orjson
 
 import heimdall
 from bench.load.jobs import Jobs
-from heimdall.amqp.job_message import JobMessage, new_job_id
+from heimdall.client.transport.job_message import JobMessage, new_job_id
 from heimdall.wire.job import JSON_CONTENT_TYPE, MAX_JSON_BODY_BYTES
 
 CALLERS: Final = 100

@@ -10,10 +10,10 @@ from numpy.typing import NDArray
 
 import heimdall
 from bench.workloads import Workload
-from heimdall.amqp.job_message import JobMessage, make_job, make_raw_job
-from heimdall.capture import as_ci16
-from heimdall.jobs.reading import read_sigmf
-from heimdall.jobs.recording import decode_capture
+from heimdall.client.transport.job_message import JobMessage, make_job, make_raw_job
+from heimdall.inference.parsing.reading import read_sigmf
+from heimdall.inference.parsing.recording import decode_capture
+from heimdall.inputs.job.capture import as_ci16
 from heimdall.wire.job import JSON_CONTENT_TYPE, Priority
 
 _NOISE: Final = 0.01

@@ -28,7 +28,7 @@ class Cost(NamedTuple):
 
 def locate(arguments: Sequence[str | Path], output: Path) -> Cost:
     """Run `heimdall locate --local` with its output redirected to a file, and return its resource usage."""
-    command = [sys.executable, "-m", "heimdall.cli", "locate", "--local", *map(str, arguments)]
+    command = [sys.executable, "-m", "heimdall_apps.cli", "locate", "--local", *map(str, arguments)]
     ran = subprocess.run([sys.executable, "-c", _PARENT, output, *command], capture_output=True, text=True, check=True)
     status, *cost = json.loads(ran.stdout)
     if status:

@@ -14,8 +14,8 @@ from bench.local.command import locate, positions
 from bench.local.scipy_fit import fit
 from bench.processes import confined
 from bench.report import estimate, markdown
-from heimdall.geo.paths import travel_time_s
-from heimdall.geo.wgs84 import distance_m
+from heimdall.numerics.geo.paths import travel_time_s
+from heimdall.numerics.geo.wgs84 import distance_m
 
 _RATE_HZ: Final = 2_400_000
 _BAND_HZ: Final = (200e3, 400e3)

@@ -7,7 +7,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.optimize import least_squares
 
-from heimdall.geo.paths import ECCENTRICITY_SQUARED, SEMI_MAJOR_AXIS_M, SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.numerics.geo.paths import ECCENTRICITY_SQUARED, SEMI_MAJOR_AXIS_M, SPEED_IN_AIR_M_S, earth_centred_m
 
 Floats = NDArray[np.float64]
 

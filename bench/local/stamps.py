@@ -9,8 +9,8 @@ import numpy as np
 from bench.local.command import locate, positions
 from bench.local.scipy_fit import Floats, fit
 from bench.report import estimate, markdown
-from heimdall.geo.paths import travel_time_s
-from heimdall.geo.wgs84 import geodesic_distance_m
+from heimdall.numerics.geo.paths import travel_time_s
+from heimdall.numerics.geo.wgs84 import geodesic_distance_m
 
 _RECEIVERS, _HEARD_BY = 30, 5
 _SIGMA_NS: Final = 100.0

@@ -29,7 +29,8 @@ from examples.map.demo import running_map
 from examples.map.sources import capture_of, moving_sources, too_short
 from heimdall import Capture, HeimdallClient
 from heimdall.simulation.network import TORINO
-from worker.stack import ServiceProcess, Stack
+from heimdall_apps.stack.service import ServiceProcess
+from heimdall_apps.stack.stack import Stack
 
 OUT: Final = Path("out/map")
 RATE_HZ: Final = 10.0

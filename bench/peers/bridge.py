@@ -22,7 +22,7 @@ from bench.peers.dialects import DIALECTS, Dialect
 from bench.peers.outcomes import EVENT_KEY, event_message, job_of, reply_message, say_ready, store
 from bench.peers.peer import RunSettings
 from bench.recipe import Answer, RawJob
-from worker.amqp.ledger import AckLedger
+from worker.amqp.protocol.ledger import AckLedger
 
 log = logging.getLogger("bridge")
 

@@ -28,7 +28,7 @@ COMMON: Final = {
 def _port(name: str) -> int:
     """Reserve a port until this process exits. Calls with the same name return the same port."""
     # The peers' processes import this module, too, but do not have the dependencies of the local stack.
-    from worker.stack.ports import PortLease  # noqa: PLC0415
+    from heimdall_apps.stack.ports import PortLease  # noqa: PLC0415
 
     del name
     lease = PortLease.take()

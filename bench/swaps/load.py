@@ -16,7 +16,7 @@ import aio_pika
 from aio_pika.abc import AbstractExchange, AbstractIncomingMessage
 from aio_pika.exceptions import AMQPError
 
-from heimdall.amqp.job_message import REPLY_TO
+from heimdall.client.transport.job_message import REPLY_TO
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 
 LAST_ANSWERS_S: Final = 30.0

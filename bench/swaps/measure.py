@@ -25,17 +25,19 @@ import psutil
 from bench.swaps.load import Body, Sent, running
 from bench.swaps.versions import STEP_M, origin_of, write_shifted
 from deploy.local.command import run_command
-from heimdall.amqp.control import open_fleet
-from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.client.transport.control import open_fleet
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.simulation.network import NETWORKS
 from heimdall.simulation.scenes import fresh_scenes
-from worker.commands.ctl.execution import promote
-from worker.commands.ctl.order import Order
-from worker.commands.ctl.registry_changes import Rollouts
-from worker.commands.ctl.status import OrderStatus
-from worker.commands.ctl.swap_figures import SwapFigures, p99_ratio
+from heimdall_apps.cli.commands.ctl.execution import promote
+from heimdall_apps.cli.commands.ctl.order import Order
+from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
+from heimdall_apps.cli.commands.ctl.status import OrderStatus
+from heimdall_apps.cli.commands.ctl.swap_figures import SwapFigures, p99_ratio
+from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.service import ServiceProcess
+from heimdall_apps.stack.stack import Stack
 from worker.config import Settings
-from worker.stack import LocalStackError, ServiceProcess, Stack
 
 MODEL: Final = Path("examples/models/torino.onnx")
 NAME: Final = "heimdall"

@@ -8,7 +8,7 @@ import numpy as np
 import onnx
 from onnx import helper, numpy_helper
 
-from heimdall.model.contract.document import METADATA_KEY
+from heimdall.inference.contract.document import METADATA_KEY
 
 STEP_M: Final = 200.0
 """Distance by which each test model version shifts its positions further east than the previous version.

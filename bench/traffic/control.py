@@ -15,7 +15,7 @@ import uvloop
 
 from bench.traffic.generator import JobSource
 from bench.traffic.requests import Address, Drained
-from worker.memory import tune_memory
+from worker.runtime.memory import tune_memory
 
 
 class Traffic:

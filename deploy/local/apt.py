@@ -16,7 +16,7 @@ from functools import cache
 from pathlib import Path
 
 from deploy.local.command import run_command
-from worker.stack.errors import MissingProgram
+from heimdall_apps.stack.errors import MissingProgram
 
 LOCK = Path("/run/heimdall-local-apt.lock")
 POLICY = Path("/usr/sbin/policy-rc.d")

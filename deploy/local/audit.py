@@ -18,7 +18,7 @@ from deploy.local.locks import lock_files, pins, problems
 from deploy.local.unsafe_code import Finding, search
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-SEARCHED: Final = ("heimdall", "worker", "deploy")
+SEARCHED: Final = ("heimdall", "heimdall_apps", "worker", "deploy")
 ALLOWED: Final[dict[tuple[str, str], str]] = {}
 """Unsafe code findings that are accepted, as a mapping from (file, name) to the justification."""
 

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from worker.stack.errors import LocalStackError
+from heimdall_apps.stack.errors import LocalStackError
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130

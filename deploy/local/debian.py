@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from deploy.local import apt
-from worker.stack.errors import LocalStackError
+from heimdall_apps.stack.errors import LocalStackError
 
 SCRIPTS: Final = Path("/usr/share/debootstrap/scripts")
 ANY_SUITE: Final = "sid"

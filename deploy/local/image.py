@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from deploy.local import apt, debian
-from worker.stack.errors import LocalStackError
+from heimdall_apps.stack.errors import LocalStackError
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 TARGETS: Final = ("worker", "mlflow", "worker-gpu")

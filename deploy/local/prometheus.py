@@ -12,10 +12,10 @@ from typing import Any
 import yaml
 
 from deploy.local import apt
-from worker.stack.errors import LocalStackError
-from worker.stack.ports import PortLease
-from worker.stack.process import OwnedProcess
-from worker.stack.service import read_page
+from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.ports import PortLease
+from heimdall_apps.stack.process import OwnedProcess
+from heimdall_apps.stack.service import read_page
 
 PACKAGE = "prometheus"
 START_TIMEOUT_S = 300.0

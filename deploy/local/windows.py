@@ -8,7 +8,7 @@ from typing import Final
 from deploy.local import debian
 from deploy.local.command import program_here, run_command
 from deploy.local.matrix import inside, roots
-from worker.stack.errors import LocalStackError
+from heimdall_apps.stack.errors import LocalStackError
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 SUITE: Final = "trixie"

@@ -13,7 +13,7 @@ from typing import Final
 
 import heimdall
 from examples.kiwi import TRANSMITTER
-from heimdall.output.static_map import write_map
+from heimdall.output.page.write import write_map
 from heimdall.simulation import accuracy
 
 RECORDINGS: Final = "iq/kiwi-dcf77-2020/dcf77.sigmf-collection"

@@ -36,7 +36,7 @@ def main() -> int:
         table, page = Path(folder, "receivers.csv"), Path(folder, "fix.html")
         table.write_text(RECEIVERS)
         options = ["--local", "--receivers", table, "--map", page, "--mark", "DCF77={},{}".format(*TRANSMITTER)]
-        subprocess.run([sys.executable, "-m", "heimdall.cli", "locate", *options, *files], check=True)  # noqa: S603
+        subprocess.run([sys.executable, "-m", "heimdall_apps.cli", "locate", *options, *files], check=True)  # noqa: S603
         emulate(driver, WIDTH, WIDTH)
         driver.get(page.as_uri())
         emulate(driver, WIDTH, driver.execute_script(_FIT_TO_EVIDENCE))

@@ -15,9 +15,10 @@ from deploy.local.command import run_command
 from examples.demo import CONDITIONS, ModelKind, register_demo_model, source_of
 from examples.map.sources import RATE_HZ, publish_sources
 from heimdall.simulation.network import NETWORKS
-from heimdall.support.access import TOKEN_VARIABLE, new_token
-from worker.stack import ServiceProcess, Stack
-from worker.stack.process import OwnedProcess
+from heimdall_apps.stack.process import OwnedProcess
+from heimdall_apps.stack.service import ServiceProcess
+from heimdall_apps.stack.stack import Stack
+from heimdall_apps.web.access import TOKEN_VARIABLE, new_token
 
 READY_S: Final = 60.0
 USER: Final = "guest"
@@ -46,7 +47,7 @@ def running_map(amqp_url: str, log: Path, *arguments: object) -> Iterator[Runnin
     Raises:
         StartFailed: it does not print its URL in time.
     """
-    argv = [sys.executable, "-m", "heimdall.cli", "map", "--amqp-url", amqp_url, *map(str, arguments)]
+    argv = [sys.executable, "-m", "heimdall_apps.cli", "map", "--amqp-url", amqp_url, *map(str, arguments)]
     process = OwnedProcess("heimdall map", argv, {TOKEN_VARIABLE: _TOKEN, **os.environ, "PYTHONUNBUFFERED": "1"}, log)
     with process.serving(lambda: _URL.search(log.read_text()) is not None, READY_S, "the line `map: URL`"):
         found = _URL.search(log.read_text())

@@ -21,9 +21,10 @@ from examples.demo import CONDITIONS, ModelKind, register_demo_model
 from examples.map.browser import browser, counts, emulate, screenshot, until
 from examples.map.demo import USER, RunningMap, running_map
 from examples.map.sources import publish_sources
+from heimdall.infra.tasks import cancel_all
 from heimdall.simulation.network import TORINO
-from heimdall.support.tasks import cancel_all
-from worker.stack import ServiceProcess, Stack
+from heimdall_apps.stack.service import ServiceProcess
+from heimdall_apps.stack.stack import Stack
 
 IMAGES: Final = Path("docs/images")
 MODEL: Final[ModelKind] = "timing"

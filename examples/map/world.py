@@ -1,7 +1,7 @@
 """Generate the land and borders of `heimdall map` from Natural Earth.
 
     npm pack world-atlas@2.0.2 && tar xzf world-atlas-2.0.2.tgz
-    python -m examples.map.world package/countries-50m.json heimdall/map/static/world.geojson
+    python -m examples.map.world package/countries-50m.json heimdall/output/basemap/world.geojson
 
 The input is TopoJSON from the npm package `world-atlas`. Its arcs are delta-encoded and quantised (section 2.1.2 of the
 specification). An arc that two countries share is a border. Land is the union of all countries.

@@ -22,7 +22,8 @@ from examples.powder.evaluation import REPORT, EvaluationFailed, Run, evaluate, 
 from examples.powder.model_file import SOURCE, Campus, campus_of
 from examples.powder.survey import SAMPLES, Survey, SurveyError, read_survey
 from examples.training.model_file import read_contract
-from worker.stack import LocalStackError, Stack
+from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.stack import Stack
 
 OUT: Final = Path("out/powder")
 HONEST: Final = f"Powers, geometry and truth are real ({SOURCE}); waveforms are synthesised at the measured powers."

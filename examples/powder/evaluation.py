@@ -16,9 +16,10 @@ from examples.powder.model_file import campus_of
 from examples.powder.recordings import write_recordings
 from examples.powder.survey import Survey
 from examples.training.model_file import read_contract
-from heimdall.model.files import file_digest
+from heimdall.inference.model.files import file_digest
+from heimdall_apps.stack.service import ServiceProcess
+from heimdall_apps.stack.stack import Stack
 from worker.rollout.registry.client import Registry
-from worker.stack import ServiceProcess, Stack
 
 MODEL_NAME: Final = "powder"
 REPORT: Final = "report.json"
@@ -96,7 +97,7 @@ def heimdall_evaluate(datasets: Sequence[Path], out: Path, url: str = "", *, sho
     Raises:
         EvaluationFailed: the command failed.
     """
-    command = [sys.executable, "-m", "heimdall.cli", "evaluate", *map(str, datasets), "--out", str(out)]
+    command = [sys.executable, "-m", "heimdall_apps.cli", "evaluate", *map(str, datasets), "--out", str(out)]
     environment = {**os.environ, "HEIMDALL_AMQP_URL": url} if url else None
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)  # noqa: S603 - ours
     if done.returncode:

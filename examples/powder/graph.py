@@ -18,7 +18,7 @@ from examples.powder.ensemble import (
     Floats,
 )
 from examples.training.model_file import INPUTS, OUTPUTS
-from heimdall.solver.graph import Graph
+from heimdall.inference.builtin.graph import Graph
 
 # Σ w² of a periodic Hann window over n_fft: power of a signal to the sum of its |X|²/n_fft over all bins.
 _HANN_ENERGY: Final = 0.375

@@ -17,7 +17,7 @@ from examples.training.features import MASK_INPUT
 from examples.training.golden import golden
 from examples.training.model_file import INPUTS, OUTPUTS, write_contract
 from heimdall import Preprocessor
-from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.simulation.scenes import EXTENSION, FreshScene
 
 CENTRE_FREQUENCY_HZ: Final = 462.7e6

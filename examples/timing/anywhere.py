@@ -12,8 +12,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
-from heimdall.dsp.arrival.spec import Weighting
-from heimdall.solver.export import write_solver
+from heimdall.inference.builtin.export import write_solver
+from heimdall.numerics.arrival.spec import Weighting
 
 RECEIVERS: Final = 8
 

@@ -18,12 +18,12 @@ from examples.training.card import LICENCE
 from examples.training.golden import first_channels
 from examples.training.model_file import contract as power_contract
 from examples.training.model_file import read_contract
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.inference.builtin.export import solver_contract, write_model
+from heimdall.inference.builtin.solver import VOICE, build
+from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.simulation.network import NETWORKS, Network
 from heimdall.simulation.scenes import FreshScene, fresh_scenes
 from heimdall.simulation.simulator import RECEIVER_SIGMA_PPM
-from heimdall.solver.export import solver_contract, write_model
-from heimdall.solver.solver import VOICE, build
 
 MODELS: Final = Path(__file__).parent.parent / "models"
 # The band of an FM voice, with room for the error of the transmitter's oscillator.

@@ -21,9 +21,9 @@ from examples.training import card, mmse
 from examples.training.features import capture_of
 from examples.training.model_file import OUTPUTS, read_contract, write_contract
 from heimdall import Preprocessor
-from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.outputs import read_outputs
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.model.outputs import read_outputs
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.simulation.network import NETWORKS, Array, Network
 from heimdall.simulation.scenes import FreshScene, fresh_draws, fresh_scenes
 

@@ -14,12 +14,12 @@ from typing import Final
 import numpy as np
 
 from examples.training.model_file import read_contract, write_contract
-from heimdall.jobs.reading import read_sigmf
-from heimdall.model.contract.document import ModelContract
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.parsing.reading import read_sigmf
 from heimdall.simulation.network import NETWORKS, Array, Network
 from heimdall.simulation.scenes import fresh_scenes
 from heimdall.simulation.simulator import Conditions
-from worker.commands.model.familiar import statistics_of, with_familiarity
+from heimdall_apps.cli.commands.model.familiar import statistics_of, with_familiarity
 
 MODELS: Final = Path(__file__).parents[1] / "models"
 JOBS: Final = 10_000

@@ -6,8 +6,8 @@
 from typing import Any, Final
 
 from heimdall import Capture
-from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.model.contract.inputs import LogMelInput
+from heimdall.inference.contract.inputs import LogMelInput
+from heimdall.numerics.signal.spectrogram.log_mel import LogMel
 from heimdall.simulation.scenes import FreshScene
 from heimdall.simulation.simulator import SAMPLE_RATE_HZ
 from heimdall.wire.sigmf import SigmfMetadata

@@ -7,7 +7,7 @@ from typing import Any, Final
 import onnx
 
 from examples.training.features import LOG_MEL_INPUT, MASK_INPUT
-from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.inference.contract.document import METADATA_KEY, ModelContract
 from heimdall.simulation.network import Network
 from heimdall.simulation.simulator import SAMPLE_RATE_HZ, SAMPLES
 

@@ -28,9 +28,8 @@ from examples.training.export import export
 from examples.training.features import LOG_MEL
 from examples.training.model import BandPowers, DemoModel, Locator, negative_log_likelihood, received_level
 from examples.training.model_file import INPUTS, MIN_PRESENT, contract
-from heimdall.commands.common.messages import stderr
 from heimdall.errors import CaptureError, HeimdallError
-from heimdall.locating.loading import contract_from
+from heimdall.inference.model.loading import contract_from
 from heimdall.simulation.fm_voice import fm_voice
 from heimdall.simulation.network import NETWORKS, Network
 from heimdall.simulation.propagation import Scenes, draw_present, draw_scenes, thermal_noise_dbm
@@ -43,8 +42,9 @@ from heimdall.simulation.simulator import (
     shifted,
     white_noise,
 )
-from worker.commands.model.features import write_features
-from worker.commands.model.inputs import NoSuchModel
+from heimdall_apps.cli.commands.model.features import write_features
+from heimdall_apps.cli.commands.model.inputs import NoSuchModel
+from heimdall_apps.cli.console.messages import stderr
 
 MODELS: Final = Path(__file__).parents[1] / "models"
 BANK_SIZE: Final = 1_024

@@ -4,17 +4,17 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from heimdall.capture import Capture
+from heimdall.client.in_process.extraction import FeatureExtractor, ItemFeatures
 from heimdall.errors import CaptureError
+from heimdall.errors.jobs import JobError, SampleRateMismatch
+from heimdall.errors.message import without_advice
 from heimdall.evaluation.labels import Label, Labelled, NoLabel, read_labels, recordings_in
-from heimdall.files.load import load, load_scenes
-from heimdall.files.reading import ReadOptions
-from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
-from heimdall.jobs.recording import JobDataset
-from heimdall.locating.extraction import FeatureExtractor, ItemFeatures
-from heimdall.omissions import InputReport
-from heimdall.support.job_errors import JobError, SampleRateMismatch
-from heimdall.support.message import without_advice
+from heimdall.inference.parsing.recording import JobDataset
+from heimdall.inputs.files.load import load, load_scenes
+from heimdall.inputs.files.reading import ReadOptions
+from heimdall.inputs.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
+from heimdall.inputs.job.capture import Capture
+from heimdall.inputs.job.omissions import InputReport
 from heimdall.wire.text import printable
 
 _UNLABELLED: Final = "recordings without ground truth"

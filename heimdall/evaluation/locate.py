@@ -4,15 +4,15 @@ import asyncio
 from collections.abc import Callable, Sequence
 from itertools import chain
 
-from heimdall.capture import Capture
-from heimdall.client import HeimdallClient
+from heimdall.client.asynchronous import HeimdallClient
+from heimdall.client.options import JobOptions
+from heimdall.client.steps.locate import Here
 from heimdall.errors import HeimdallError
+from heimdall.errors.message import without_advice
 from heimdall.evaluation.labels import Label, Labelled
 from heimdall.evaluation.scenes import Scene, failed, located
-from heimdall.files.load import load
-from heimdall.options import JobOptions
-from heimdall.steps.locate import Here
-from heimdall.support.message import without_advice
+from heimdall.inputs.files.load import load
+from heimdall.inputs.job.capture import Capture
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import BatchResult
 from heimdall.wire.warnings import WarningCode

@@ -10,7 +10,7 @@ from heimdall.errors import CaptureError, HeimdallError
 from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.report import Evaluation
 from heimdall.evaluation.scoring import Array
-from heimdall.geo.ellipse import chi_square_scale
+from heimdall.numerics.geo.ellipse import chi_square_scale
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -19,8 +19,8 @@ from heimdall.errors import CaptureError
 from heimdall.evaluation.intervals import Estimate, Rows, bootstrap, resampled_blocks, wilson
 from heimdall.evaluation.scenes import FailedScene, LocatedScene, Scene, blocks_of, scores_of
 from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
-from heimdall.geo.ellipse import chi_square_scale
-from heimdall.support.whole_files import write_whole
+from heimdall.infra.whole_files import write_whole
+from heimdall.numerics.geo.ellipse import chi_square_scale
 from heimdall.wire.text import printable
 from heimdall.wire.validation import explain
 

@@ -1,1 +1,1 @@
-"""Present results as terminal text, table rows and HTML reports."""
+"""Present results: as terminal text, as an HTML report, or in the export formats of other programs."""

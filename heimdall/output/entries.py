@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 from geographiclib.geodesic import Geodesic
 
-from heimdall.capture import Capture
+from heimdall.inputs.job.capture import Capture
+from heimdall.numerics.tracking.track import TrackPoint
 from heimdall.output.event_data import Located, largest_ellipse, track_time
 from heimdall.output.places import Position
 from heimdall.output.wording import format_length, format_level
-from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import BatchResult, Fix, JobFields, JobResult

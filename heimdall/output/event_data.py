@@ -5,8 +5,9 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.geo.ellipse import ErrorEllipse, chi_square_scale, principal_axes
-from heimdall.geo.paths import MEAN_RADIUS_M
+from heimdall.numerics.geo.ellipse import ErrorEllipse, chi_square_scale, principal_axes
+from heimdall.numerics.geo.paths import MEAN_RADIUS_M
+from heimdall.numerics.tracking.track import TrackPoint
 from heimdall.output.places import Array, Position, whereabouts
 from heimdall.output.problems import format_cause
 from heimdall.output.wording import (
@@ -20,7 +21,6 @@ from heimdall.output.wording import (
     format_quality,
     format_shape,
 )
-from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import Candidate, Coordinates, Ellipse, Fix, JobFields, LocalizationResult, SecondPosition

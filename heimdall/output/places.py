@@ -1,21 +1,24 @@
-"""Describe a position by its nearest town, and by whether it is on land or at sea, using the live map's data."""
+"""Describe a position by its nearest town, and by whether it is on land or at sea."""
 
 import math
 from functools import cache, lru_cache
-from importlib.resources import files
+from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 import numpy as np
 import orjson
 from numpy.typing import NDArray
 
-from heimdall.geo.maidenhead import locator
-from heimdall.geo.paths import MEAN_RADIUS_M
+from heimdall.numerics.geo.maidenhead import locator
+from heimdall.numerics.geo.paths import MEAN_RADIUS_M
 from heimdall.wire.result import Fix
 
 Array = NDArray[np.float64]
 Position = tuple[float, float]
 """Latitude and longitude, degrees."""
+
+BASEMAP: Final = Path(__file__).with_name("basemap")
+"""The folder of coasts, borders and towns. The live map draws the same files."""
 
 _TOWN_ERROR_M: Final = 1500.0
 """Distance within which a position is described as in a town. Town coordinates are rounded to 0.01°."""
@@ -89,7 +92,7 @@ def surface(at: Position) -> Literal["land", "sea", "coast"]:
 @cache
 def towns() -> Towns:
     """Load the towns with 30,000 or more inhabitants."""
-    names, countries, latitudes, longitudes, _ = zip(*_static("places.json")["places"], strict=True)
+    names, countries, latitudes, longitudes, _ = zip(*_basemap("places.json")["places"], strict=True)
     north, east = np.radians(latitudes), np.radians(longitudes)
     units = np.array([np.cos(north) * np.cos(east), np.cos(north) * np.sin(east), np.sin(north)]).T
     return Towns(list(names), list(countries), np.array([latitudes, longitudes]).T, units)
@@ -99,7 +102,7 @@ def towns() -> Towns:
 def world() -> dict[str, Lines]:
     """Load the world's land outlines and national borders, under the keys `land` and `border`."""
     layers = {}
-    for feature in _static("world.geojson")["features"]:
+    for feature in _basemap("world.geojson")["features"]:
         kind, parts = feature["properties"]["kind"], feature["geometry"]["coordinates"]
         lines = [ring for polygon in parts for ring in polygon] if kind == "land" else parts
         positions = np.array([point for line in lines for point in line])[:, ::-1]
@@ -107,5 +110,5 @@ def world() -> dict[str, Lines]:
     return layers
 
 
-def _static(name: str) -> Any:
-    return orjson.loads(files("heimdall").joinpath("map", "static", name).read_bytes())
+def _basemap(name: str) -> Any:
+    return orjson.loads((BASEMAP / name).read_bytes())

@@ -5,8 +5,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from heimdall.calibration.lapses import valid_channels
-from heimdall.capture import Capture
+from heimdall.inputs.calibration.lapses import valid_channels
+from heimdall.inputs.job.capture import Capture
 from heimdall.output import rows
 from heimdall.output.entries import Entry, Failed, Found, Mark, entries_of
 from heimdall.output.event_data import largest_ellipse

@@ -4,7 +4,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from heimdall.errors import HeimdallError, LocalizationError
-from heimdall.support.message import for_command
+from heimdall.errors.message import for_command
 from heimdall.wire.problems import Problem, ProblemError
 from heimdall.wire.text import printable
 

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from heimdall.geo.maidenhead import locator
+from heimdall.numerics.geo.maidenhead import locator
 from heimdall.output.entries import Entry, Failed, Found
 from heimdall.output.event_data import ellipse_at
 from heimdall.output.problems import format_problem

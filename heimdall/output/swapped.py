@@ -5,9 +5,9 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.geo.paths import METRES_PER_NS, path_length_m
-from heimdall.geo.receiver_geometry import directions
-from heimdall.geo.wgs84 import degree_lengths_m
+from heimdall.numerics.geo.paths import METRES_PER_NS, path_length_m
+from heimdall.numerics.geo.receiver_geometry import directions
+from heimdall.numerics.geo.wgs84 import degree_lengths_m
 from heimdall.output.places import Position, surface
 from heimdall.wire.result import Fix
 

@@ -3,9 +3,9 @@
 import math
 from typing import Final
 
-from heimdall.geo.ellipse import ErrorEllipse, is_positive_definite, principal_axes
-from heimdall.geo.local_frame import LocalFrame
-from heimdall.locating.confidence import default_confidence
+from heimdall.inference.fields.confidence import default_confidence
+from heimdall.numerics.geo.ellipse import ErrorEllipse, is_positive_definite, principal_axes
+from heimdall.numerics.geo.local_frame import LocalFrame
 from heimdall.wire.result import (
     Coordinates,
     Ellipse,

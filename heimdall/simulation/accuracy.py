@@ -2,8 +2,8 @@
 
 import numpy as np
 
-from heimdall.geo.ellipse import chi_square_scale
-from heimdall.geo.wgs84 import geodesic_distance_m, wgs84_to_enu
+from heimdall.numerics.geo.ellipse import chi_square_scale
+from heimdall.numerics.geo.wgs84 import geodesic_distance_m, wgs84_to_enu
 from heimdall.wire.result import LocalizationResult
 
 

@@ -1,7 +1,7 @@
 """The demo's receiver networks, and the areas in which their transmitters are placed.
 
-Positions are also available as metres east and north of a network's origin, as defined in `heimdall.geo.wgs84` and used
-by a model contract's `enu_m`. Within 150 km, distances in this frame are accurate to 1 in 10,000.
+Positions are also available as metres east and north of a network's origin, as defined in `heimdall.numerics.geo.wgs84`
+and used by a model contract's `enu_m`. Within 150 km, distances in this frame are accurate to 1 in 10,000.
 """
 
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ import numpy.typing as npt
 import shapely
 import shapely.geometry
 
-from heimdall.geo.wgs84 import enu_to_wgs84, wgs84_to_enu
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84, wgs84_to_enu
 
 Array = npt.NDArray[np.float64]
 

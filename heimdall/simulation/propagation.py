@@ -16,7 +16,7 @@ import numpy as np
 import numpy.typing as npt
 import shapely
 
-from heimdall.geo.paths import SPEED_OF_LIGHT_M_S, travel_time_s
+from heimdall.numerics.geo.paths import SPEED_OF_LIGHT_M_S, travel_time_s
 from heimdall.simulation.network import Array, Network
 
 BOLTZMANN_J_K: Final = 1.380649e-23

@@ -11,9 +11,9 @@ from typing import Final
 import numpy as np
 import scipy.fft
 
-from heimdall.capture import Capture
-from heimdall.geo.paths import SPEED_IN_AIR_M_S, SPEED_OF_LIGHT_M_S
-from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m
+from heimdall.inputs.job.capture import Capture
+from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S, SPEED_OF_LIGHT_M_S
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84, geodesic_distance_m
 from heimdall.simulation.accidents import Accident, Samples
 from heimdall.simulation.network import Array
 from heimdall.simulation.waveforms import Waveform, fm, phasor

@@ -5,7 +5,7 @@ from selenium import webdriver
 
 from deploy.local import apt
 from examples.map.browser import browser
-from worker.stack import MissingProgram
+from heimdall_apps.stack.errors import MissingProgram
 
 
 @pytest.fixture(scope="module")

@@ -15,13 +15,13 @@ import pamqp.encode
 import psutil
 import pytest
 
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.metrics import get, value
 from tests.support.models import metadata, tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import PATIENCE_S, Publisher, Station, publisher
 from tests.support.traps import control_queues, hostile_addresses, properties_of, set_traps
 from tests.support.waiting import until
-from worker.stack import BrokerServer
 
 HOSTILE = 2000
 AT_ONCE = 500

@@ -12,6 +12,7 @@ from uuid import uuid4
 import aio_pika
 import pytest
 
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.amqp10 import (
     EXCHANGE,
     QUEUE,
@@ -24,7 +25,6 @@ from tests.support.amqp10 import (
 from tests.support.models import metadata, tone
 from tests.support.stack import management
 from tests.support.station import Station, publisher
-from worker.stack import BrokerServer
 
 ROOT = Path(__file__).parents[2]
 JOBS = 1000

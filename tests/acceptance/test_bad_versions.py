@@ -164,7 +164,9 @@ async def test_version_that_crashes_during_validation_does_not_kill_the_worker(
 
 def left_behind(downloads: Path, pid: int) -> list[str]:
     """List leftover model download directories and validation child processes."""
-    children = [str(child) for child in psutil.Process(pid).children() if "worker.rollout.proof" in child.cmdline()]
+    children = [
+        str(child) for child in psutil.Process(pid).children() if "worker.rollout.load.proof" in child.cmdline()
+    ]
     return [str(path) for path in downloads.glob("heimdall-model-*")] + children
 
 

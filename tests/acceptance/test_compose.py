@@ -14,10 +14,10 @@ from dataclasses import replace
 
 import pytest
 
-from heimdall.commands.common.exits import ExitCode
+from heimdall_apps.cli.console.exits import ExitCode
+from heimdall_apps.stack import rabbit_node
 from tests.support.composed import Room, Service, room, worker_environment
 from tests.support.mlflow_server import mlflow_environment
-from worker.stack import rabbit_node
 
 JOBS = 3
 OPERATOR = ["--url", "amqp://operator:operator@rabbitmq:5672/"]

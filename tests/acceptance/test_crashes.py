@@ -9,13 +9,15 @@ from uuid import uuid4
 
 import pytest
 
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.service import ServiceProcess
+from heimdall_apps.stack.store import redis
 from tests.support.metrics import get, value
 from tests.support.models import tone
 from tests.support.secured import shipped_redis, with_login
 from tests.support.stack import management
 from tests.support.station import PATIENCE_S, Publisher, Station, publisher
 from tests.support.waiting import until
-from worker.stack import BrokerServer, ServiceProcess, redis
 
 JOBS = 60
 

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
+from heimdall_apps.cli.commands.ctl import swap_figures
+from heimdall_apps.cli.main import app
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.metrics import page, value
 from tests.support.models import LATITUDE, tone, write_model
 from tests.support.station import Station, publisher
 from tests.support.waiting import until
-from worker.commands.ctl import swap_figures
 
 
 @pytest.fixture

@@ -15,10 +15,10 @@ import aio_pika
 import pytest
 from typer.testing import CliRunner
 
+from heimdall_apps.cli.commands.dead.cli import app
 from tests.support.models import metadata, tone, write_model
 from tests.support.station import PATIENCE_S, Publisher, Station, command
 from tests.support.waiting import until
-from worker.commands.dead.cli import app
 
 pytestmark = pytest.mark.slow
 
@@ -145,7 +145,7 @@ async def check_explanations(world: Station) -> None:
 
 def kill_a_replay(world: Station) -> None:
     """Start a replay and kill it midway, when some jobs have a result and others are still dead letters."""
-    command = [sys.executable, "-m", "heimdall.cli", "dead", *options(world, "replay", "--all")]
+    command = [sys.executable, "-m", "heimdall_apps.cli", "dead", *options(world, "replay", "--all")]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as replay:
         while replay.poll() is None and not located(world, CAUSES[0]):
             pass

@@ -15,8 +15,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from typer.testing import CliRunner
 
 import heimdall
-from heimdall.cli import app
-from heimdall.outcomes import Outcomes
+from heimdall.client.outcomes import Outcomes
+from heimdall_apps.cli.main import app
 from tests.integration.test_tracing import collector  # noqa: F401
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.own_servers import given_by_url

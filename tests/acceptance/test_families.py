@@ -13,11 +13,13 @@ import numpy as np
 import pytest
 from pyproj import Geod
 
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.service import ServiceProcess
+from heimdall_apps.stack.store import RedisServer
 from tests.support.families import EVERYBODY, FAMILIES, NETWORK, SET_FAMILIES, Expected, Family, Scene, family, scene
 from tests.support.metrics import value
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Publisher, publisher, station
-from worker.stack import BrokerServer, RedisServer, ServiceProcess
 
 pytestmark = pytest.mark.slow
 

@@ -15,8 +15,8 @@ import pytest
 from mlflow import MlflowClient
 from typer.testing import CliRunner
 
-from heimdall.cli import app
 from heimdall.wire.urls import MODEL_PAGES_KEY
+from heimdall_apps.cli.main import app
 from tests.support.faulty_models import (
     LOUD,
     cutting,

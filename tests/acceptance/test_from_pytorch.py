@@ -15,8 +15,8 @@ import onnx
 import pytest
 from onnx import TensorProto, helper, numpy_helper
 
-from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.model.files import file_digest
+from heimdall.inference.model.files import file_digest
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from tests.support.pages import ROOT, Block, Terminal, blocks
 from tests.support.station import Station
 

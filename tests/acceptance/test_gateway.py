@@ -18,12 +18,12 @@ import httpx
 import psutil
 import pytest
 
+from heimdall_apps.stack.broker import BrokerServer, rabbitmq
 from tests.support.gateways import ALICE, BOB, OPERATOR, RunningGateway, running_gateway, write_tokens
 from tests.support.models import metadata, tone
 from tests.support.station import PATIENCE_S, Station, station
 from tests.support.waiting import until
 from tests.support.worlds import copied_registry
-from worker.stack import BrokerServer, rabbitmq
 
 pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]

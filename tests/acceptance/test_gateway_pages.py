@@ -17,6 +17,9 @@ from selenium.webdriver.remote.webelement import WebElement
 from examples.demo import register_demo_model
 from examples.map.browser import emulate
 from heimdall import load
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.ports import PortLease
+from heimdall_apps.stack.store import RedisServer
 from tests.support.gateways import ALICE, RunningGateway, running_gateway, write_tokens
 from tests.support.map_page import requested
 from tests.support.nginx import documented_location, running_nginx
@@ -24,8 +27,6 @@ from tests.support.pages import ROOT, Terminal, blocks
 from tests.support.station import PATIENCE_S, Station
 from tests.support.waiting import wait_until
 from tests.support.worlds import serving_station
-from worker.stack import BrokerServer, RedisServer
-from worker.stack.ports import PortLease
 
 pytestmark = pytest.mark.slow
 METADATA, DATASET = ROOT / "examples/scene.sigmf-meta", ROOT / "examples/scene.sigmf-data"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from heimdall.geo.wgs84 import geodesic_distance_m
+from heimdall.numerics.geo.wgs84 import geodesic_distance_m
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
@@ -121,7 +121,7 @@ def test_user_folders_named_like_heimdall_packages_stay_importable(run, folder):
     """No installed package hides a folder without `__init__.py`. The worker's command is installed too."""
     (folder / "schemas").mkdir()
     (folder / "schemas/users.py").write_text("MINE = 'my users'\n")
-    (folder / "main.py").write_text("import heimdall_worker, schemas.users; print(schemas.users.MINE)")
+    (folder / "main.py").write_text("import heimdall_apps.start_worker, schemas.users; print(schemas.users.MINE)")
     assert run("python", "main.py") == "my users\n"
 
 

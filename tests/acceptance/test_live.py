@@ -6,8 +6,8 @@ import pytest
 from geographiclib.geodesic import Geodesic
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.solver.export import write_solver
+from heimdall.inference.builtin.export import write_solver
+from heimdall_apps.cli.main import app
 from tests.acceptance.test_publish_follow import heimdall
 from tests.support import kiwis
 from tests.support.real_data import real_data

@@ -10,8 +10,8 @@ from pathlib import Path
 import onnx
 import pytest
 
-from heimdall.solver import BUILTIN
-from heimdall.solver.graph import Graph, Symbol
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.builtin.graph import Graph, Symbol
 from tests.support.station import publisher, station
 from tests.support.waiting import until
 
@@ -70,7 +70,7 @@ def test_model_with_a_transposed_matrix_product_loads(lowest, tmp_path):
     matrix = Symbol(graph, "matrix").double()
     (matrix.op("Transpose", perm=[1, 0]) @ matrix).output("product")
     onnx.save(graph.model("stored", {"matrix": [3, 2]}, {"product": [2, 2]}), path := tmp_path / "stored.onnx")
-    load = "import sys; from heimdall.model.session import *; OnnxSession(sys.argv[1], SessionOptions())"
+    load = "import sys; from heimdall.inference.model.session import *; OnnxSession(sys.argv[1], SessionOptions())"
     run(lowest / "python", "-c", load, path)
 
 

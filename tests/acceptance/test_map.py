@@ -27,8 +27,9 @@ from bench.map.endurance import endure
 from bench.map.load import fill
 from examples.map.browser import counts, emulate, screenshot, until
 from examples.map.demo import RunningMap, running_map
-from heimdall.output.static_map import write_map
+from heimdall.output.page.write import write_map
 from heimdall.wire.events import EXCHANGE
+from heimdall_apps.stack.broker import BrokerServer
 from tests.chaos.passages import through
 from tests.support.answers import EUROPE, MARKUP, second_position, timed
 from tests.support.axe import axe_source, violations
@@ -37,7 +38,6 @@ from tests.support.models import metadata, tone
 from tests.support.stack import management
 from tests.support.station import PATIENCE_S, Publisher, Station
 from tests.support.teller import Teller
-from worker.stack import BrokerServer
 
 OUT = Path("out/map")
 KEEP = 4

@@ -17,20 +17,20 @@ from selenium.webdriver.common.keys import Keys
 
 from examples.map.browser import until
 from examples.map.demo import RunningMap, running_map
-from heimdall.exports.export import ExportOptions
-from heimdall.exports.geojson import GeojsonSequence
-from heimdall.exports.table import CsvTable
-from heimdall.geo.local_frame import LocalFrame
+from heimdall.numerics.geo.local_frame import LocalFrame
 from heimdall.output.entries import Found
+from heimdall.output.exports.export import ExportOptions
+from heimdall.output.exports.geojson import GeojsonSequence
+from heimdall.output.exports.table import CsvTable
 from heimdall.wire.events import COMPLETE, EXCHANGE
 from heimdall.wire.result import LocalizationResult
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.answers import FIJI, SMALL, timed
 from tests.support.map_page import Page, loaded, requested
 from tests.support.nginx import documented_location, running_nginx
 from tests.support.stack import fresh_vhost
 from tests.support.station import PATIENCE_S
 from tests.support.teller import Teller
-from worker.stack import BrokerServer
 
 HERE, THERE = (45.05, 7.65), (45.08, 7.75)
 RECEIVERS = ((45.1, 7.55), (45.0, 7.7), (45.12, 7.68))

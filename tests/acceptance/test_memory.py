@@ -13,7 +13,7 @@ from bench.models import build
 from bench.recipe import RawJob
 from bench.workloads import WORKLOADS
 from heimdall import HeimdallClient, LocalizationResult, load
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
 from tests.support.bad_jobs import BAD_JOBS
 from tests.support.manifests import ROOT
 from tests.support.models import tone

@@ -10,7 +10,7 @@ import pytest
 from mlflow.tracking import MlflowClient
 from onnx import helper, numpy_helper
 
-from heimdall.model.contract.document import METADATA_KEY
+from heimdall.inference.contract.document import METADATA_KEY
 from tests.support.metrics import page
 from tests.support.models import LATITUDE, tone, write_model
 from tests.support.station import Publisher, Station, command, publisher

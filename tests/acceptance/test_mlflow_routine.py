@@ -10,13 +10,13 @@ import onnx
 import pytest
 from onnx import numpy_helper
 
+from heimdall_apps.stack.service import read_page
 from tests.support.mlflow_server import mlflow_server
 from tests.support.models import metadata, tone
 from tests.support.pages import Block, Terminal, blocks
 from tests.support.station import Station, station
 from tests.support.upstream import UPSTREAM
 from worker.rollout.plan import SPLIT_TAG, WEIGHT_TAG
-from worker.stack.service import read_page
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 

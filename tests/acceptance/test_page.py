@@ -9,7 +9,7 @@ from selenium.webdriver.common.actions.wheel_input import ScrollOrigin
 from selenium.webdriver.common.by import By
 
 from examples.map.browser import emulate, until
-from heimdall.geo.wgs84 import distance_m
+from heimdall.numerics.geo.wgs84 import distance_m
 from heimdall.output.entries import Found
 from heimdall.output.page.document import Page
 from tests.support.answers import EUROPE, timed

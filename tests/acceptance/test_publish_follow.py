@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from heimdall_apps.stack.process import OwnedProcess
 from tests.support.models import write_model
 from tests.support.rfc7946 import assert_finite
 from tests.support.station import PATIENCE_S, Station
-from worker.stack.process import OwnedProcess
 
 WINDOW_S = 0.2
 COMMON_START = "2020-08-13T06:52:20.812462671Z"
@@ -29,7 +29,7 @@ def any_place_station(own_station: Station, tmp_path: Path) -> Station:
 @contextmanager
 def heimdall(folder: Path, url: str, *arguments: object) -> Iterator[OwnedProcess]:
     """Start a command with its output in a log file."""
-    line = [sys.executable, "-m", "heimdall.cli", *map(str, arguments), "--url", url]
+    line = [sys.executable, "-m", "heimdall_apps.cli", *map(str, arguments), "--url", url]
     process = OwnedProcess(
         str(arguments[0]), line, {"PATH": "/usr/bin", "COLUMNS": "200"}, folder / f"{arguments[0]}.log"
     )

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 import heimdall
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
 from tests.support.pages import ROOT, blocks
 from tests.support.station import command
 from tests.support.wheels import install_wheel

@@ -12,7 +12,7 @@ import onnx
 import pytest
 from onnx import TensorProto
 
-from heimdall.model.files import file_digest
+from heimdall.inference.model.files import file_digest
 from tests.support.models import tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
 from worker.rollout.registry.client import DIGEST_TAG

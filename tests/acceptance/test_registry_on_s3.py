@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from heimdall.model.files import file_digest
+from heimdall.inference.model.files import file_digest
 from tests.chaos.passages import through
 from tests.support.mlflow_server import ROOT, mlflow_server
 from tests.support.object_store import ObjectStore, object_store

@@ -12,6 +12,9 @@ import pytest
 import redis as redis_client
 import yaml
 
+from heimdall_apps.cli.commands.dead.cli import app as dead
+from heimdall_apps.stack.server import Home
+from heimdall_apps.stack.store import RedisServer, redis
 from tests.acceptance.test_dead_letters import sender
 from tests.integration.test_shipped_logins import run
 from tests.support.composed import SERVICES, Service
@@ -22,11 +25,8 @@ from tests.support.secured import secured_servers, shipped_redis, with_login
 from tests.support.station import PATIENCE_S, station
 from tests.support.waiting import until
 from tests.support.worlds import copied_registry
-from worker.commands.dead.cli import app as dead
 from worker.config import Settings
 from worker.factory import build_store
-from worker.stack import RedisServer, redis
-from worker.stack.server import Home
 from worker.store.outcomes import OutcomeStore
 from worker.telemetry.metrics import Metrics
 

@@ -13,14 +13,15 @@ from uuid import uuid4
 import psutil
 import pytest
 
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.ports import PortLease
+from heimdall_apps.stack.service import ServiceProcess
 from tests.support.bad_jobs import BAD_JOBS
 from tests.support.metrics import get
 from tests.support.models import tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Publisher, Station, command, publisher
 from tests.support.waiting import until, wait_until
-from worker.stack import BrokerServer, ServiceProcess
-from worker.stack.ports import PortLease
 
 CANARY = "c4nary-in-the-m1ne"
 PAGES = ("/metrics", "/health/live", "/health/ready", "/health/startup", "/model/info", "/model/versions")

@@ -11,13 +11,13 @@ import numpy as np
 import pytest
 from jsonschema_rs import Draft202012Validator
 
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.bad_jobs import BAD_JOBS, NOT_DEAD
 from tests.support.models import metadata, tone
 from tests.support.rfc7946 import assert_rfc7946
 from tests.support.stack import management
 from tests.support.station import Answer, Station, publisher
 from tests.support.waiting import until
-from worker.stack import BrokerServer
 
 pytestmark = pytest.mark.slow
 

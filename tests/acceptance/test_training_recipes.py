@@ -8,7 +8,7 @@ import sys
 import pytest
 
 import heimdall
-from heimdall.jobs.reading import read_sigmf
+from heimdall.inference.parsing.reading import read_sigmf
 from heimdall.simulation.network import TORINO
 from heimdall.simulation.scenes import fresh_scenes
 from heimdall.wire.labels import TRUTH, Annotation

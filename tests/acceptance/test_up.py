@@ -13,14 +13,14 @@ import pytest
 from yarl import URL
 
 from docs import measured
-from heimdall.demo import TORINO_MODEL
+from heimdall_apps.demo import TORINO_MODEL
+from heimdall_apps.stack import store
+from heimdall_apps.stack.kept.folder import open_folder
+from heimdall_apps.stack.service import read_page
 from tests.support.own_servers import given_by_url
 from tests.support.up import heimdall_up, terminal
 from tests.support.waiting import wait_until
 from worker.rollout.registry.client import Registry
-from worker.stack import store
-from worker.stack.kept.folder import open_folder
-from worker.stack.service import read_page
 
 pytestmark = [
     pytest.mark.slow,

@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.store import RedisServer
 from tests.acceptance.test_families import Served, assert_fix, job_of
 from tests.support.families import NETWORK, Scene
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Publisher, publisher, station
 from tests.support.upstream import LEVELS, UPSTREAM, recording
-from worker.stack import BrokerServer, RedisServer
 
 pytestmark = pytest.mark.slow
 

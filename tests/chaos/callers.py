@@ -19,7 +19,7 @@ from typing import Final, TextIO
 import aiohttp
 
 import heimdall
-from heimdall.commands.common.messages import silence_amqp
+from heimdall_apps.cli.console.messages import silence_amqp
 from tests.support.models import SAMPLE_RATE, metadata, tone
 
 TIMEOUT_S: Final = 60.0

@@ -6,12 +6,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from heimdall_apps.stack.broker import BrokerServer, answers
+from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.kept.queues import series
+from heimdall_apps.stack.rabbit_node import Programs, RabbitNode, scripts
+from heimdall_apps.stack.source import Source, choose
 from tests.chaos.workers import wait_for
-from worker.stack import BrokerServer, LocalStackError
-from worker.stack.broker import answers
-from worker.stack.kept.queues import series
-from worker.stack.rabbit_node import Programs, RabbitNode, scripts
-from worker.stack.source import Source, choose
 
 NODES: Final = 3
 SHIPPED: Final = Path(__file__).parents[2] / "deploy/rabbitmq"

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from heimdall_apps.stack.rabbit_node import Programs
 from tests.chaos.broker_side import JOBS
 from tests.chaos.callers import TIMEOUT_S
 from tests.chaos.hosts import Host, network
@@ -21,7 +22,6 @@ from tests.chaos.workers import ROOT
 from tests.support.redis_groups import server_program
 from tests.support.site_files import site_folder
 from tests.support.waiting import wait_until
-from worker.stack.rabbit_node import Programs
 
 _BIN: Final = Path(sys.executable).parent
 _HOSTS: Final = 3

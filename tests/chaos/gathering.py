@@ -9,13 +9,13 @@ from typing import Final
 
 import orjson
 
-from heimdall.store.client import connect
+from heimdall.infra.redis.client import connect
 from heimdall.wire.result import RESULT_KEY_PREFIX
+from heimdall_apps.stack.process import OwnedProcess
 from tests.chaos import journal
 from tests.chaos.jobs import Bodies, number_of
 from tests.chaos.oracle import Answer
 from tests.chaos.workers import wait_for
-from worker.stack.process import OwnedProcess
 
 PATIENCE_S: Final = 300.0
 _CONFIRMED_S: Final = 60.0

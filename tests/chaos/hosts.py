@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from worker.stack.process import OwnedProcess
+from heimdall_apps.stack.process import OwnedProcess
 
 _NET: Final = "192.0.2"
 _ENTER: Final = 'mount --bind "$1" /etc/hosts && hostname "$2" && shift 2 && exec "$@"'

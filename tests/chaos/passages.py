@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from urllib.parse import urlsplit, urlunsplit
 
+from heimdall_apps.stack.ports import PortLease
 from tests.chaos.proxy import Proxy
-from worker.stack.ports import PortLease
 
 
 @contextmanager

@@ -14,11 +14,14 @@ from typing import Final
 import redis
 
 from bench.setting import broker_version, machine
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.stack import Stack
+from heimdall_apps.stack.store import RedisServer
 from tests.chaos.jobs import LONGITUDE_DEG, Bodies
 from tests.support.models import expected_position, metadata, tone, write_model
 from tests.support.own_servers import given_by_url
 from worker.rollout.registry.client import Registry
-from worker.stack import BrokerServer, LocalStackError, RedisServer, Stack
 
 NAME: Final = "heimdall"
 _SAMPLES: Final = 600

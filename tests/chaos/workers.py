@@ -12,8 +12,8 @@ from typing import Any, Final, Protocol
 import psutil
 from prometheus_client.parser import text_string_to_metric_families
 
-from worker.stack import LocalStackError, ServiceProcess
-from worker.stack.service import read_page
+from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.service import ServiceProcess, read_page
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 INJECTED: Final = Path(__file__).resolve().parent / "injected"

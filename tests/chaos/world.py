@@ -13,13 +13,13 @@ from typing import Any, Final
 
 import redis
 
+from heimdall_apps.stack.process import OwnedProcess
 from tests.chaos import broker_side, gathering, injection, journal
 from tests.chaos.jobs import Bodies
 from tests.chaos.oracle import Answer, Evidence, Verdict, judge, recovery_s
 from tests.chaos.rogue import PREFIX
 from tests.chaos.site import Site
 from tests.chaos.workers import WORKER, Fleet, Worker, wait_for
-from worker.stack.process import OwnedProcess
 
 PREFETCH: Final = 128
 GRACE_S: Final = 30.0

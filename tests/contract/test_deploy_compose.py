@@ -22,17 +22,17 @@ import typer.main
 import yaml
 
 from deploy.local.image import TARGETS
-from heimdall.commands.gateway import app as gateway
-from heimdall.gateway.tokens import read_tokens
+from heimdall_apps.cli.commands.gateway import app as gateway
+from heimdall_apps.gateway.tokens import read_tokens
+from heimdall_apps.stack import store
+from heimdall_apps.stack.broker import ALONE
+from heimdall_apps.stack.conda import VERSIONS
+from heimdall_apps.stack.rabbit_node import SOCKET_ARGUMENTS
 from tests.support.composed import Service
 from tests.support.manifests import ROOT, amount
 from tests.support.secured import settings_of
 from tests.support.services import NOBODY
 from worker.config import ENV_PREFIX, Settings, ignored_variables
-from worker.stack import store
-from worker.stack.broker import ALONE
-from worker.stack.conda import VERSIONS
-from worker.stack.rabbit_node import SOCKET_ARGUMENTS
 
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
 SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]

@@ -5,6 +5,7 @@ import tomllib
 from fnmatch import fnmatch
 
 from deploy.local.image import TARGETS, TRIALS, Image
+from heimdall_apps.cli.loading import COMMANDS
 from tests.support.composed import SERVICES
 from tests.support.manifests import ROOT
 from worker.config import ENV_PREFIX, Settings
@@ -47,9 +48,8 @@ def test_image_includes_the_dependencies_of_all_its_commands() -> None:
     It also includes HDF5 support, which is needed for recordings uploaded to the gateway.
     """
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    points = project["entry-points"]["heimdall.commands"]
-    commands = " ".join(point for name, point in points.items() if name != "up")  # The image starts no servers.
-    extras = {"gateway", "hdf5", *re.findall(r"(\w+)[],]", commands)}
+    of_commands = {extra for command in COMMANDS.values() for extra in command.extras}
+    extras = {"gateway", "hdf5", *of_commands} - {"up", "record"}  # The image starts no servers, and records nothing.
     needed = {re.match(r"[\w-]+", line)[0] for extra in extras for line in project["optional-dependencies"][extra]}
     lock = (ROOT / "requirements/worker.lock").read_text(encoding="utf-8")
     needed |= {re.match(r"[\w-]+", line)[0] for line in project["optional-dependencies"]["local"]}  # Part of `worker`.

@@ -17,8 +17,9 @@ import typer.main
 import yaml
 from aiohttp import web
 
-from heimdall.commands.gateway import app as gateway
-from heimdall.gateway.metrics import GatewayMetrics
+from heimdall_apps.cli.commands.gateway import app as gateway
+from heimdall_apps.gateway.metrics import GatewayMetrics
+from heimdall_apps.stack.broker import ALONE
 from tests.support.json_schemas import validate_manifest
 from tests.support.manifests import (
     KUBERNETES,
@@ -35,7 +36,6 @@ from tests.support.manifests import (
 from tests.support.secured import settings_of
 from worker.config import ENV_PREFIX, Settings, ignored_variables
 from worker.operate.http import HttpServer
-from worker.stack.broker import ALONE
 from worker.telemetry.metrics import Metrics
 
 DEFINITIONS = json.loads((ROOT / "deploy/rabbitmq/definitions.json").read_text(encoding="utf-8"))

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import typer.main
 
-from heimdall.cli import app
+from heimdall_apps.cli.main import app
 from tests.contract.examples import PAGES, ROOT
 
 BLOCK = re.compile(r"^```(sh|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)

@@ -1,6 +1,6 @@
 """Tests that the error codes, the error table and the worker's exception classes agree."""
 
-from heimdall.support.job_errors import JobError
+from heimdall.errors.jobs import JobError
 from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem, error_row
 from tests.contract.examples import ROOT
 

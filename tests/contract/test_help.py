@@ -7,7 +7,7 @@ import pytest
 import typer.main
 from typer.testing import CliRunner
 
-from heimdall.cli import app
+from heimdall_apps.cli.main import app
 from tests.contract.examples import ROOT
 
 COMMANDS = typer.main.get_command(app)

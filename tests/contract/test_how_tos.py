@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 import heimdall
-from heimdall.files import sources
+from heimdall.inputs.files import formats
 from heimdall.simulation.situations import Situation, simulate
 from tests.support.pages import ROOT, blocks
 from tests.support.up import terminal
@@ -66,7 +66,7 @@ def test_batching_example_is_a_valid_configuration(monkeypatch):
 
 def test_example_reader_loads_its_format(tmp_path, monkeypatch):
     """Once registered, the example reader lets `heimdall.load` read the header and the samples."""
-    monkeypatch.setitem(sources._OPENERS, ".acme", run_python("reader", tmp_path)["open_acme"])
+    monkeypatch.setitem(formats._OPENERS, ".acme", run_python("reader", tmp_path)["open_acme"])
     file = tmp_path / "roof.acme"
     file.write_bytes(struct.pack("<4sIQ", b"ACME", 48_000, 145_500_000) + struct.pack("<hh", 16384, -8192) * 1000)
     capture = heimdall.load(file).capture

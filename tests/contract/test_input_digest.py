@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from blake3 import blake3
 
-from heimdall.support.job_errors import Expired
-from worker.amqp.message import Message
+from heimdall.errors.jobs import Expired
+from worker.amqp.protocol.message import Message
 from worker.batch.admission import refuse
 from worker.jobs.delivery import read_delivery
 

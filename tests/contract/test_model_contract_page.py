@@ -10,11 +10,11 @@ import pytest
 from onnx import TensorProto, helper, numpy_helper
 
 from heimdall.errors import ModelRejected
-from heimdall.model.contract.document import METADATA_KEY, ModelContract
-from heimdall.model.contract.inputs import FEATURE_AXES
-from heimdall.model.files import MODEL_NAME, file_digest
+from heimdall.inference.contract.document import METADATA_KEY, ModelContract
+from heimdall.inference.contract.inputs import FEATURE_AXES
+from heimdall.inference.model.files import MODEL_NAME, file_digest
 from tests.contract.examples import ROOT, by_schema
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.load.loading import LoadOptions, load_version
 from worker.rollout.versions import ModelVersion, VersionRecord
 
 PAGE = "docs/model-contract.md"

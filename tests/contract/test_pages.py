@@ -7,15 +7,15 @@ import pytest
 import typer.main
 
 from deploy.local.matrix import roots
-from heimdall.commands.common.up_state import DIRECTORY_VARIABLE
-from heimdall.commands.doctor import app as doctor
-from heimdall.commands.gateway import app as gateway
-from heimdall.support.access import TOKEN_VARIABLE
 from heimdall.wire.control import COMMAND
+from heimdall_apps.cli.commands.doctor.cli import app as doctor
+from heimdall_apps.cli.commands.gateway import app as gateway
+from heimdall_apps.stack import broker, source, store
+from heimdall_apps.stack.up_state import DIRECTORY_VARIABLE
+from heimdall_apps.web.access import TOKEN_VARIABLE
 from tests.contract.examples import PAGES, ROOT
 from worker.config import ENV_PREFIX, Settings
 from worker.operate.health import OBSTACLES
-from worker.stack import broker, source, store
 
 OPERATIONS = (ROOT / "docs/operations.md").read_text(encoding="utf-8")
 OWN_PAGES = (*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md")

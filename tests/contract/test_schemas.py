@@ -7,8 +7,8 @@ import pytest
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
 from docs.json_schemas import ID_PREFIX, SCHEMAS, WireSchema
-from heimdall.jobs.reading import read_json
-from heimdall.support.job_errors import JobError
+from heimdall.errors.jobs import JobError
+from heimdall.inference.parsing.reading import read_json
 from heimdall.wire.sigmf import SigmfMetadata
 from tests.contract.examples import ROOT, Example, by_schema, example, examples, schema
 from tests.support.json_schemas import check_jsonschema

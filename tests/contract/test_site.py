@@ -29,7 +29,7 @@ def test_no_page_loads_anything_from_another_host(built):
 def test_the_site_builds_without_a_warning(built):
     """The documentation site builds without warnings, so all its links and anchors resolve.
 
-    The site also lists the options of the commands that the worker package adds as plugins.
+    The site also lists the options of the commands that need the extra `worker`.
     """
     assert "heimdall ctl promote" in (built / "search/search_index.json").read_text("utf-8")
     commands = (built.parent / "source/docs/commands.md").read_text()

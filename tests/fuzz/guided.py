@@ -132,7 +132,7 @@ def save(names: Sequence[str]) -> None:
 def _main(argv: list[str]) -> None:
     import atheris  # type: ignore[import-untyped]  # noqa: PLC0415 - instruments what is imported after it
 
-    with atheris.instrument_imports(include=["worker", "heimdall", "pamqp", "tests.fuzz.targets"]):
+    with atheris.instrument_imports(include=["worker", "heimdall", "heimdall_apps", "pamqp", "tests.fuzz.targets"]):
         from tests.fuzz.targets import TARGETS  # noqa: PLC0415 - see above
     from tests.fuzz.structured import quiet  # noqa: PLC0415 - imports the targets
 

@@ -9,11 +9,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from tests.unit.jobs.messages import Message
-from worker.amqp.ledger import AckLedger
-from worker.amqp.publishing import Confirm
+from worker.amqp.protocol.ledger import AckLedger
+from worker.amqp.protocol.publishing import Confirm
 from worker.amqp.topology import DEAD
-from worker.errors import Unavailable
 from worker.jobs.delivery import read_delivery
+from worker.runtime.errors import Unavailable
 
 PREFETCH = 12
 MAX_BODY_BYTES = 1_000_000

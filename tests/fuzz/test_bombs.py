@@ -3,11 +3,11 @@ import tracemalloc
 
 import pytest
 
-from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.support.job_errors import JobError
+from heimdall.errors.jobs import JobError
+from heimdall.inference.parsing.reading import read_json, read_sigmf
 from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES
 from tests.fuzz import field_tables
-from worker.amqp.tables import read_table
+from worker.amqp.protocol.tables import read_table
 
 PEAK_PER_BYTE = 100
 

@@ -15,13 +15,13 @@ from tests.support.graphs import Shape, load, tone
 from tests.unit.jobs.messages import sigmf_message
 from worker.amqp import dead_letters
 from worker.amqp.flow import Flow
-from worker.batch.batcher import MicroBatcher
-from worker.batch.fault_check import FaultCheck
+from worker.batch.fallback.fault_check import FaultCheck
+from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.batch.intake import ticket_of
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
+from worker.batch.scheduling.batcher import MicroBatcher
 from worker.batch.settle import AnswerPolicy, Settler
-from worker.batch.version_monitor import VersionMonitor
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.jobs.reading import read_sigmf
-from heimdall.jobs.recording import decode_capture
-from heimdall.support.job_errors import JobError, MalformedIq
+from heimdall.errors.jobs import JobError, MalformedIq
+from heimdall.inference.parsing.reading import read_sigmf
+from heimdall.inference.parsing.recording import decode_capture
 from heimdall.wire.sigmf import Datatype
 from tests.fuzz.corpus import seeds
 from tests.fuzz.mutations import repeat_fault

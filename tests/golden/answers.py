@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import numpy as np
 
-from heimdall.support.job_errors import Expired
+from heimdall.errors.jobs import Expired
 from tests.support.graphs import Shape, load, tone
 from tests.support.runs import admitted, answers_to
 from tests.unit.jobs.messages import Message, sigmf_message

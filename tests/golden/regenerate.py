@@ -10,8 +10,8 @@ from pathlib import Path
 import numpy as np
 import numpy.typing as npt
 
-from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
+from heimdall.numerics.signal.spectrogram.log_mel import LogMel
+from heimdall.numerics.signal.spectrogram.log_mel_spec import LogMelSpec
 
 GOLDEN = Path(__file__).with_name("log_mel.npz")
 

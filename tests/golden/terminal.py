@@ -12,19 +12,19 @@ from typing import Any, Final
 
 from rich.console import Console
 
-from heimdall.commands.common.outputs import OutputOptions
-from heimdall.commands.follow import _Events
 from heimdall.wire.control import CommandReply, ServedVersion
 from heimdall.wire.events import CompleteEvent
+from heimdall_apps.cli.commands.ctl.order import Order
+from heimdall_apps.cli.commands.ctl.status import OrderStatus
+from heimdall_apps.cli.commands.ctl.view import show
+from heimdall_apps.cli.commands.dead.letter import read_letter
+from heimdall_apps.cli.commands.dead.view import show_letter, show_list
+from heimdall_apps.cli.commands.follow import _Events
+from heimdall_apps.cli.commands.top.figures import WorkerRates
+from heimdall_apps.cli.commands.top.sources import QueueFigures, View, WorkerFigures
+from heimdall_apps.cli.commands.top.view import render
+from heimdall_apps.cli.options.outputs import OutputOptions
 from tests.unit.client.fakes import describe_result, result
-from worker.commands.ctl.order import Order
-from worker.commands.ctl.status import OrderStatus
-from worker.commands.ctl.view import show
-from worker.commands.dead.letter import read_letter
-from worker.commands.dead.view import show_letter, show_list
-from worker.commands.top.figures import WorkerRates
-from worker.commands.top.sources import QueueFigures, View, WorkerFigures
-from worker.commands.top.view import render
 
 FOLDER: Final = Path(__file__).parent / "terminals"
 COLUMNS: Final = 80

@@ -7,15 +7,15 @@ from contextlib import suppress
 import aio_pika
 import pytest
 
-from heimdall.amqp.alarm import ResourceAlarm
-from heimdall.amqp.channel import check_url
-from heimdall.amqp.control import connect
-from heimdall.doctor.finding import State
+from heimdall.client.transport.channel import check_url
+from heimdall.client.transport.control import connect
+from heimdall.infra.rabbitmq.alarm import ResourceAlarm
+from heimdall_apps.cli.commands.doctor.service.broker import examine_broker
+from heimdall_apps.cli.commands.top.sources import Sources
+from heimdall_apps.cli.console.finding import State
+from heimdall_apps.stack.broker import rabbitmq
 from tests.support.waiting import until
-from worker.commands.doctor.broker import examine_broker
-from worker.commands.top.sources import Sources
 from worker.config import Settings
-from worker.stack.broker import rabbitmq
 
 pytestmark = pytest.mark.slow
 
@@ -50,7 +50,7 @@ async def test_live_top_names_an_alarm_and_goes_on_after_it(tmp_path):
     with rabbitmq() as broker, lines.open("w") as out, messages.open("w") as errors:
         async with await aio_pika.connect(broker.url) as other:
             await (await other.channel()).declare_exchange("heimdall.control", "topic")
-        command = [sys.executable, "-m", "heimdall.cli", "top", "--json", "--interval=0.2", "--url", broker.url]
+        command = [sys.executable, "-m", "heimdall_apps.cli", "top", "--json", "--interval=0.2", "--url", broker.url]
         top = await asyncio.create_subprocess_exec(*command, stdout=out, stderr=errors)
         try:
             await until(lines.read_text)

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from deploy.local.prometheus import promtool
-from worker.stack.errors import LocalStackError
+from heimdall_apps.stack.errors import LocalStackError
 
 pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]

@@ -6,8 +6,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from heimdall.client import HeimdallClient
-from heimdall.solver import BUILTIN
+from heimdall.client.asynchronous import HeimdallClient
+from heimdall.inference.builtin import BUILTIN
 from heimdall.wire.transmitter import Transmitter
 from tests.integration.test_local_and_queued import comparable
 from tests.support.networks import Layout, builtin

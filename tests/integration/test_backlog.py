@@ -4,10 +4,10 @@ import asyncio
 
 import orjson
 
-from heimdall.amqp.backlog import open_backlog
-from heimdall.amqp.subscriber import RawEvent
-from heimdall.gateway.events import EventHub
-from heimdall.gateway.tokens import Caller, Role
+from heimdall.client.transport.backlog import open_backlog
+from heimdall.client.transport.subscriber import RawEvent
+from heimdall_apps.gateway.events import EventHub
+from heimdall_apps.gateway.tokens import Caller, Role
 from tests.support.teller import Teller
 from tests.support.waiting import until
 from tests.unit.client.fakes import Proxy

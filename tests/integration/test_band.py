@@ -7,8 +7,8 @@ import pytest
 from typer.testing import CliRunner
 
 from heimdall import follow, locate_all
-from heimdall.cli import app
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall_apps.cli.main import app
 from tests.support.bands import busy, write
 from tests.support.station import command
 from tests.support.waiting import until

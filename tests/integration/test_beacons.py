@@ -21,20 +21,20 @@ from typer.testing import CliRunner
 
 import heimdall
 from examples.training.model_file import read_contract, write_contract
-from heimdall.amqp.job_message import check_truth
-from heimdall.cli import app
+from heimdall.client.transport.job_message import check_truth
 from heimdall.evaluation.labels import find_labelled
-from heimdall.geo.wgs84 import destination, distance_m
+from heimdall.inference.builtin import BUILTIN
+from heimdall.numerics.geo.wgs84 import destination, distance_m
 from heimdall.simulation.network import TORINO
 from heimdall.simulation.scenes import fresh_scenes
-from heimdall.solver import BUILTIN
+from heimdall_apps.cli.commands.doctor.service.keep import examine_keep
+from heimdall_apps.cli.main import app
 from tests.support.metrics import page, value
 from tests.support.models import LATITUDE, LONGITUDE, SAMPLE_RATE, metadata, tone, write_model
 from tests.support.object_store import LOGIN, object_store
 from tests.support.services import running_service
 from tests.support.station import PATIENCE_S, publisher
 from tests.support.waiting import until
-from worker.commands.doctor.keep import examine_keep
 from worker.config import Settings
 from worker.rollout.plan import CANARY, FAILED_TAG, SHADOW, WEIGHT_TAG
 

@@ -18,8 +18,11 @@ from bench.recipe import RawJob, Recipe
 from bench.subjects import HEIMDALL, PLAIN_SCRIPT, Program, RunConditions, Running, Subject, running
 from bench.traffic.control import Traffic, traffic
 from bench.workloads import WORKLOADS, Workload
-from worker.stack import BrokerServer, RedisServer, Stack, StartFailed
-from worker.stack.server import Controls
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.errors import StartFailed
+from heimdall_apps.stack.server import Controls
+from heimdall_apps.stack.stack import Stack
+from heimdall_apps.stack.store import RedisServer
 
 pytestmark = pytest.mark.slow
 

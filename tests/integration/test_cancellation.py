@@ -7,8 +7,8 @@ from itertools import count
 import pytest
 
 import heimdall
-from heimdall.amqp.control import open_fleet
-from heimdall.support.tasks import cancel_all
+from heimdall.client.transport.control import open_fleet
+from heimdall.infra.tasks import cancel_all
 from tests.support.waiting import PATIENCE_S
 from tests.unit.client.fakes import capture, fake_worker
 

@@ -11,11 +11,12 @@ import numpy as np
 import pytest
 
 from heimdall import Capture, ClaimStore, HeimdallClient, receiver
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.store import RedisServer
 from tests.support.models import expected_position, metadata, tone
 from tests.support.object_store import ObjectStore, object_store
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Publisher, Station, publisher, station
-from worker.stack import BrokerServer, RedisServer
 
 MIB = 1024 * 1024
 LARGE = 530_000

@@ -11,8 +11,8 @@ from click.testing import Result
 from typer.testing import CliRunner
 from yarl import URL
 
-from heimdall.cli import app
 from heimdall.wire.problems import ErrorCode
+from heimdall_apps.cli.main import app
 from tests.unit.client.fakes import FakeWorker, batch_result, fake_worker, problem, rate_mismatch, result
 
 IQ = bytes(range(200)) * 10

@@ -45,7 +45,7 @@ async def test_job_is_republished_when_its_reply_is_lost(amqp_url: str, worker: 
 
 async def test_job_without_a_timeout_is_republished_too(amqp_url, worker, monkeypatch) -> None:
     """Otherwise a single lost reply would leave the call waiting for ever."""
-    monkeypatch.setattr("heimdall.amqp.rpc._UNLIMITED_ATTEMPT_S", 0.05)
+    monkeypatch.setattr("heimdall.client.transport.rpc._UNLIMITED_ATTEMPT_S", 0.05)
     worker.answer = lambda message: result(message.message_id or "") if len(worker.jobs) >= 3 else None
     async with HeimdallClient(amqp_url) as client, asyncio.timeout(PATIENCE_S):
         assert (await client.locate(capture(), job_id="patient", timeout=None)).job_id == "patient"
@@ -166,7 +166,9 @@ async def test_nack_caused_by_another_bound_queue_does_not_fail_the_job(
     The broker nacks a message if any bound queue is full or being deleted, but the worker still gets the job and
     replies.
     """
-    monkeypatch.setattr("heimdall.amqp.rpc._REFUSALS", 100, raising=False)  # However slow this machine's worker is.
+    monkeypatch.setattr(
+        "heimdall.client.transport.rpc._REFUSALS", 100, raising=False
+    )  # However slow this machine's worker is.
     async with fake_worker(amqp_url), await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()
         tap = await channel.declare_queue(exclusive=True, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})

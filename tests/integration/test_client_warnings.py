@@ -10,12 +10,12 @@ import aio_pika
 import pytest
 
 from heimdall import BrokerUnreachable, HeimdallClient, LocalizationTimeout, SampleRange, Transmitter
-from heimdall.amqp.routing_check import RoutingCheck
-from heimdall.outcomes import Outcomes
+from heimdall.client.outcomes import Outcomes
+from heimdall.client.transport.routing_check import RoutingCheck
+from heimdall_apps.stack.broker import rabbitmq
 from tests.support.services import NOBODY
 from tests.support.waiting import PATIENCE_S
 from tests.unit.client.fakes import UNROUTED, Proxy, batch_result, capture, declare_topology, fake_worker, result
-from worker.stack import rabbitmq
 
 USED = {
     "signal": {"band_hz": (-1e3, 1e3), "start_s": 0, "duration_s": 0.02, "source": "stated"},
@@ -118,7 +118,7 @@ async def test_publishing_to_a_routing_key_without_a_queue_warns_once(
     amqp_url, caplog, monkeypatch, routing_key, count
 ):
     """The broker confirms such jobs, so only the warning tells that they will get no outcome."""
-    monkeypatch.setattr("heimdall.amqp.channel._ASKING_S", PATIENCE_S)
+    monkeypatch.setattr("heimdall.client.transport.channel._ASKING_S", PATIENCE_S)
     async with await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()
         await declare_topology(channel)
@@ -137,7 +137,7 @@ async def test_timeout_begins_with_the_routing_key_only_if_that_is_the_cause(
     amqp_url, monkeypatch, routing_key, is_named
 ):
     """A queue without a worker is another cause. The clock runs out once the routing has been checked."""
-    monkeypatch.setattr("heimdall.amqp.channel._ASKING_S", PATIENCE_S)
+    monkeypatch.setattr("heimdall.client.transport.channel._ASKING_S", PATIENCE_S)
     after_confirm = RoutingCheck.after_confirm
 
     async def then_time_out(check, link):

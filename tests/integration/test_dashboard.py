@@ -17,15 +17,17 @@ import pytest
 import yaml
 
 from deploy.local.prometheus import prometheus
-from heimdall.geo.wgs84 import destination
+from heimdall.numerics.geo.wgs84 import destination
+from heimdall_apps.stack import rabbit_node
+from heimdall_apps.stack.broker import BrokerServer, rabbitmq
+from heimdall_apps.stack.ports import PortLease
+from heimdall_apps.stack.store import RedisServer
 from tests.support.metrics import page, value
 from tests.support.models import LATITUDE, expected_position, tone, write_model
 from tests.support.stack import fresh_database
 from tests.support.station import Station, command, publisher, station
 from tests.support.waiting import until, wait_until
 from tests.support.worlds import copied_registry
-from worker.stack import BrokerServer, RedisServer, rabbit_node, rabbitmq
-from worker.stack.ports import PortLease
 
 pytestmark = pytest.mark.slow
 

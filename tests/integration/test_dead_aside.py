@@ -6,10 +6,10 @@ from uuid import uuid4
 import aio_pika
 import pytest
 
+from heimdall_apps.stack.broker import BrokerServer
 from tests.integration.test_dead import BODY, DEAD, QUEUE, SIGMF, World
 from tests.support.amqp10 import amqp10_sender, need_rabbitmq, proton
 from worker.amqp.topology import Topology
-from worker.stack import BrokerServer
 
 CULPRITS = {"uuid": uuid4(), "char": proton.char("x")}
 

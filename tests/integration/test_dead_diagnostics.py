@@ -3,9 +3,9 @@
 import json
 from types import SimpleNamespace
 
+from heimdall_apps.cli.commands.dead.letter import Selection, read_letter, since
 from tests.support.models import tone
 from tests.support.station import Publisher, Station, publisher
-from worker.commands.dead.letter import Selection, read_letter, since
 
 POISON = tone(1, amplitude=1e5)
 

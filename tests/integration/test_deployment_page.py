@@ -14,9 +14,9 @@ import pytest
 import yaml
 
 from deploy.local.prometheus import promtool
-from heimdall.amqp.job_message import MAX_BODY_BYTES
+from heimdall.client.transport.job_message import MAX_BODY_BYTES
 from worker.config import Settings
-from worker.processes.count import needed_memory
+from worker.operate.processes.count import needed_memory
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/deployment.md").read_text(encoding="utf-8")

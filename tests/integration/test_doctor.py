@@ -19,8 +19,10 @@ import pytest
 import redis as redis_client
 from typer.testing import CliRunner
 
-from heimdall.commands.doctor import app
-from heimdall.doctor import checks
+from heimdall_apps.cli.commands.doctor import client as client_checks
+from heimdall_apps.cli.commands.doctor.cli import app
+from heimdall_apps.cli.commands.doctor.service.host import older
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.children import (
     children_in_process,  # noqa: F401
     use_real_children,
@@ -33,8 +35,6 @@ from tests.support.stack import management
 from tests.support.station import Station, publisher
 from tests.support.waiting import wait_until
 from worker.amqp.topology import Topology
-from worker.commands.doctor.host import older
-from worker.stack import BrokerServer
 
 
 @dataclass
@@ -548,7 +548,7 @@ def test_unresponsive_trace_collector_is_reported(
     examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The doctor reports a trace collector that never replies, because it would delay every worker shutdown."""
-    monkeypatch.setattr("worker.commands.doctor.host._ANSWER_S", 0.2)
+    monkeypatch.setattr("heimdall_apps.cli.commands.doctor.service.host._ANSWER_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{silent.getsockname()[1]}")
         assert "collector" in examine("--only", "machine").one_fault("machine: traces")["cure"]
@@ -646,7 +646,7 @@ async def test_client_check_passes_with_a_running_worker(own_station: Station) -
 
 async def test_client_check_notes_a_slow_round_trip(own_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow link to the broker is reported, but the exit code stays 0."""
-    monkeypatch.setattr("heimdall.doctor.round_trip._AVAILABLE_S", 0.0)
+    monkeypatch.setattr("heimdall_apps.cli.commands.doctor.round_trip._AVAILABLE_S", 0.0)
     async with running_service(own_station):
         diagnosis = await asyncio.to_thread(doctor, "--client", "--url", own_station.amqp_url)
     assert diagnosis.code == 0, diagnosis.findings
@@ -657,7 +657,9 @@ async def test_client_check_reports_clock_skew(own_station: Station, monkeypatch
     """The finding says whether the client's clock is behind or ahead of the worker's."""
     async with running_service(own_station):
         for error_s, direction in ((-600, "behind"), (600, "ahead of")):
-            monkeypatch.setattr(checks, "time", SimpleNamespace(time=lambda error_s=error_s: time.time() + error_s))
+            monkeypatch.setattr(
+                client_checks, "time", SimpleNamespace(time=lambda error_s=error_s: time.time() + error_s)
+            )
             diagnosis = await asyncio.to_thread(doctor, "--client", "--url", own_station.amqp_url)
             assert f"s {direction} the worker's" in diagnosis.one_fault("clock: agreement")["found"]
 

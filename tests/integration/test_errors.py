@@ -9,12 +9,12 @@ import pytest
 from aio_pika.abc import AbstractIncomingMessage
 
 from heimdall.wire.problems import ERROR_TABLE, ErrorCode, Problem
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.bad_jobs import BAD_JOBS, NOT_DEAD
 from tests.support.metrics import value
 from tests.support.models import metadata, tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Publisher, Station, publisher
-from worker.stack import BrokerServer
 
 UNDELIVERABLE = "heimdall_undeliverable_replies_total"
 

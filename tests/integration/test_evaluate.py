@@ -18,7 +18,6 @@ from examples.powder.__main__ import main
 from examples.powder.campus import DIRECTORY, FINAL
 from examples.powder.model_file import campus_of
 from examples.training.model_file import read_contract
-from heimdall.cli import app
 from heimdall.evaluation.labels import Label
 from heimdall.evaluation.report import evaluate as score
 from heimdall.evaluation.report import write_report
@@ -26,6 +25,7 @@ from heimdall.evaluation.scenes import located
 from heimdall.wire.geo import Point
 from heimdall.wire.problems import ErrorCode
 from heimdall.wire.result import LocalizationResult
+from heimdall_apps.cli.main import app
 from tests.unit.client.fakes import FakeWorker, batch_result, fake_worker, problem, result
 
 Evaluate = Callable[..., Awaitable[Result]]

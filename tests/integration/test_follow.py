@@ -19,14 +19,14 @@ from click.testing import Result
 from typer.testing import CliRunner
 
 from heimdall import BrokerUnreachable, follow
-from heimdall.cli import app
 from heimdall.wire.events import COMPLETE, EXCHANGE
 from heimdall.wire.problems import ErrorCode
+from heimdall_apps.cli.main import app
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.stack import management
 from tests.support.teller import Teller
 from tests.support.waiting import until
 from tests.unit.client.fakes import FIX, Proxy, batch_result, problem, result
-from worker.stack import BrokerServer
 
 Run = Callable[..., Awaitable[Result]]
 
@@ -263,7 +263,7 @@ async def test_follow_command_resumes_after_its_process_was_suspended(amqp_url: 
     """`follow` recovers if its connection closed while it was suspended with unread events pending."""
     proxy = Proxy(amqp_url)
     async with proxy.running() as url, asyncio.timeout(60):
-        command = (sys.executable, "-m", "heimdall.cli", "follow", "--json", "--amqp-url", url)
+        command = (sys.executable, "-m", "heimdall_apps.cli", "follow", "--json", "--amqp-url", url)
         process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=PIPE)
         lines = cast("asyncio.StreamReader", process.stdout)
 

@@ -11,11 +11,11 @@ import redis
 from typer.testing import CliRunner
 
 from heimdall import Capture, HeimdallClient, LocalizationError, Locator, locate, locate_all
-from heimdall.cli import app
-from heimdall.dsp.arrival.recordings import AlignedRecordings
-from heimdall.jobs.recording import JobDataset
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.parsing.recording import JobDataset
+from heimdall.numerics.arrival.recordings import AlignedRecordings
 from heimdall.wire.sigmf import SampleRange
+from heimdall_apps.cli.main import app
 from tests.support.bad_jobs import BAD_JOBS
 from tests.support.bands import busy, write
 from tests.support.garbage import cyclic_garbage

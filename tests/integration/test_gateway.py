@@ -13,12 +13,13 @@ import httpx
 import numpy as np
 import pytest
 
-from heimdall.gateway.app import make_app
-from heimdall.gateway.options import GatewayLimits, GatewayOptions
-from heimdall.gateway.service import Gateway
-from heimdall.gateway.tokens import everybody
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
 from heimdall.wire.events import EXCHANGE
+from heimdall_apps.gateway.app import make_app
+from heimdall_apps.gateway.options import GatewayLimits, GatewayOptions
+from heimdall_apps.gateway.service import Gateway
+from heimdall_apps.gateway.tokens import everybody
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.answers import EUROPE, timed
 from tests.support.clean_logs import watching_this_process
 from tests.support.gateways import ALICE, BOB, OPERATOR, READER, STRANGER, RunningGateway, running_gateway, write_tokens
@@ -27,7 +28,6 @@ from tests.support.stack import management
 from tests.support.station import Station, command, publisher
 from tests.support.teller import Teller
 from tests.support.waiting import until
-from worker.stack import BrokerServer
 
 PREDICT, BATCH, RESULTS = "/api/v1/inference/predict", "/api/v1/inference/predict/batch", "/api/v1/results"
 
@@ -374,8 +374,8 @@ async def test_gateway_recovers_from_a_deleted_events_exchange(
 
     The event streams then report a gap and resume.
     """
-    monkeypatch.setattr("heimdall.amqp.subscriber.BINDING_CHECK_S", 0.05)
-    monkeypatch.setattr("heimdall.gateway.events._RETRY_S", 0.05)
+    monkeypatch.setattr("heimdall.client.transport.subscriber.BINDING_CHECK_S", 0.05)
+    monkeypatch.setattr("heimdall_apps.gateway.events._RETRY_S", 0.05)
     gateway = Gateway(GatewayOptions(amqp_url, redis_url))
     http = httpx.AsyncClient(transport=httpx.ASGITransport(make_app(gateway)), base_url="http://localhost")
 

@@ -10,8 +10,12 @@ import aio_pika
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.amqp import subscriber
-from heimdall.cli import app
+from heimdall.client.transport import subscriber
+from heimdall_apps.cli.commands.doctor.service.host import older
+from heimdall_apps.cli.commands.doctor.service.limits import judge_job_policy, judge_policy
+from heimdall_apps.cli.main import app
+from heimdall_apps.stack.broker import rabbitmq
+from heimdall_apps.stack.rabbit_node import Programs, scripts
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import metadata, tone
 from tests.support.own_servers import needs_own_servers
@@ -21,10 +25,6 @@ from tests.support.station import Publisher
 from tests.support.waiting import until
 from worker.amqp import dead_letters, spare_channels
 from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY
-from worker.commands.doctor.host import older
-from worker.commands.doctor.limits import judge_job_policy, judge_policy
-from worker.stack import rabbitmq
-from worker.stack.rabbit_node import Programs, scripts
 
 LIMIT_BYTES = 65_536
 

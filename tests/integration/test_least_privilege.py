@@ -12,6 +12,7 @@ from aio_pika.abc import AbstractChannel
 from click.testing import Result
 from typer.testing import CliRunner
 
+from heimdall_apps.cli.commands.top.cli import app
 from tests.integration.test_doctor import doctor
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import metadata, tone
@@ -19,7 +20,6 @@ from tests.support.secured import DEFINITIONS, Secured
 from tests.support.station import Station, station
 from tests.support.waiting import until, wait_until
 from tests.support.worlds import copied_registry
-from worker.commands.top.cli import app
 
 pytestmark = pytest.mark.slow
 JOBS = 40

@@ -6,10 +6,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from heimdall.client import HeimdallClient
+from heimdall.client.asynchronous import HeimdallClient
+from heimdall.client.local import Locator
 from heimdall.errors import LocalizationError
-from heimdall.local import Locator
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
 from heimdall.wire.problems import QUIET_CHANNEL, Problem
 from tests.support.captures import simulated, windows
 from tests.support.networks import Layout

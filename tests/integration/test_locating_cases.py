@@ -2,7 +2,7 @@ import asyncio
 
 import pytest
 
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
 from tests.support.station import command
 from tests.unit.files.test_locating_cases import CASES, check_case
 

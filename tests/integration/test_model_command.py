@@ -20,15 +20,15 @@ from onnx import helper
 from packaging.requirements import Requirement
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.model.contract.document import METADATA_KEY, ModelContract
-from heimdall.model.files import file_digest
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.contract.document import METADATA_KEY, ModelContract
+from heimdall.inference.model.files import file_digest
+from heimdall_apps.cli.main import app
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.graphs import Shape, contract, metadata, tone, write
 from tests.support.models import write_model
 from tests.unit.commands.models import proven
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.load.loading import LoadOptions, load_version
 from worker.rollout.onnx_file import read_onnx
 from worker.rollout.registry.client import Registry
 
@@ -215,7 +215,7 @@ def test_closed_output_pipe_prints_no_error() -> None:
     """A pipe closed by its reader, as `head` does, is not reported as invalid input."""
     reader, writer = os.pipe()
     os.close(reader)
-    command = [sys.executable, "-m", "heimdall.cli", "model", "init", DEMO]
+    command = [sys.executable, "-m", "heimdall_apps.cli", "model", "init", DEMO]
     with os.fdopen(writer, "wb") as closed:
         ran = subprocess.run(command, stdout=closed, stderr=subprocess.PIPE, check=False)
     assert (ran.returncode, ran.stderr) == (1, b"")

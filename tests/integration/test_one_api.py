@@ -13,9 +13,9 @@ import pytest
 
 import heimdall
 from heimdall import Transmission
-from heimdall.model.contract.document import METADATA_KEY
-from heimdall.solver import BUILTIN
-from heimdall.support.loop_thread import LoopThread
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.contract.document import METADATA_KEY
+from heimdall.infra.loop_thread import LoopThread
 from heimdall.testing import LocalClient
 from tests.promises.answers import CORPUS
 from tests.support.stack import fresh_database, fresh_vhost

@@ -17,10 +17,10 @@ from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import ChannelClosedByBroker
 from redis.exceptions import NoPermissionError
 
-from heimdall.store.client import _SET_NEW
+from heimdall.infra.redis.client import _SET_NEW
+from heimdall_apps.cli.commands.dead.replay import _TAKE_IF_SAME
 from tests.support.secured import DEFINITIONS, Secured, with_login
-from worker.commands.dead.replay import _TAKE_IF_SAME
-from worker.store.evidence import _REPLACE
+from worker.feedback.trial.evidence import _REPLACE
 from worker.store.shares import _FILL
 
 pytestmark = pytest.mark.slow

@@ -9,16 +9,16 @@ import pytest
 from typer.testing import CliRunner
 
 import heimdall
-from heimdall.cli import app
+from heimdall_apps.cli.commands.doctor.service.host import older
+from heimdall_apps.cli.main import app
+from heimdall_apps.stack.broker_release import priority_note
 from tests.support.gateways import running_gateway
 from tests.support.models import metadata, tone
 from tests.support.services import running_service
 from tests.support.station import PATIENCE_S, Station, command, publisher
 from tests.support.waiting import until
 from tests.unit.client.fakes import capture, fake_worker
-from worker.amqp.release import priority_note
 from worker.batch.executor import Executor
-from worker.commands.doctor.host import older
 
 SCENE = "examples/scene.sigmf-meta"
 URGENT = {"priority": 9}

@@ -11,13 +11,13 @@ from pathlib import Path
 import psutil
 import pytest
 
-from heimdall.amqp.control import ROLL_CALL_S, Fleet
+from heimdall.client.transport.control import ROLL_CALL_S, Fleet
+from heimdall_apps.stack.service import ServiceProcess
 from tests.support.metrics import get, page, value
 from tests.support.models import tone
 from tests.support.services import NOBODY, without_servers
 from tests.support.station import PATIENCE_S, Station, publisher
 from tests.support.waiting import wait_until
-from worker.stack import ServiceProcess
 
 pytestmark = pytest.mark.timeout(1200)
 TWO = (sys.executable, "-m", "worker", "--processes", "2")

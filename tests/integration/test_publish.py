@@ -20,8 +20,8 @@ from click.testing import Result
 from typer.testing import CliRunner
 
 from heimdall import BrokerUnreachable, Capture, HeimdallClient, PublishRefused, cut
-from heimdall.cli import app
 from heimdall.wire.problems import ErrorCode
+from heimdall_apps.cli.main import app
 from tests.support.waiting import until
 from tests.unit.client.fakes import (
     FakeWorker,
@@ -71,7 +71,7 @@ def environment(url: str) -> dict[str, str]:
 
 def started(url: str, *arguments: object) -> subprocess.Popen[str]:
     """Start `heimdall publish` as a separate process."""
-    line = [sys.executable, "-m", "heimdall.cli", "publish", *map(str, arguments)]
+    line = [sys.executable, "-m", "heimdall_apps.cli", "publish", *map(str, arguments)]
     return subprocess.Popen(
         line, env={**os.environ, **environment(url)}, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True
     )
@@ -331,7 +331,7 @@ async def test_publish_command_retries_the_initial_connection(
     amqp_url: str, worker: FakeWorker, drive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the broker is down when the command starts, the command prints a notice and waits."""
-    monkeypatch.setattr("heimdall.commands.publish.DEFAULT_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("heimdall_apps.cli.commands.publish.cli.DEFAULT_TIMEOUT_S", 1.0)
     proxy = Proxy(amqp_url)
     proxy.thawed.clear()
     async with proxy.running() as url:

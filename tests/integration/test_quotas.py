@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from heimdall.doctor.finding import State
-from heimdall.gateway.problems import outcome_response
+from heimdall_apps.cli.commands.doctor.service.store import examine_store
+from heimdall_apps.cli.console.finding import State
+from heimdall_apps.gateway.problems import outcome_response
 from tests.support.models import metadata, tone
 from tests.support.services import running_service
 from tests.support.station import publisher
 from tests.support.waiting import until
-from worker.commands.doctor.store import examine_store
 from worker.config import Settings
 
 MAX_MEMORY = 32 * 2**20

@@ -9,8 +9,8 @@ import pytest
 from typer.testing import CliRunner
 
 from deploy.local.prometheus import prometheus
-from heimdall.cli import app
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall_apps.cli.main import app
 from tests.integration.test_dashboard import RECEIVER_PANELS, RULES, ask, next_scrape, read_panel
 from tests.support.receiver_faults import jobs, with_fault
 from tests.support.station import publisher

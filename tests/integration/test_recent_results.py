@@ -8,16 +8,16 @@ import numpy as np
 import pytest
 
 from heimdall import Outcomes
-from heimdall.map.feeds import Feeds, receiving
-from heimdall.map.history import restore
-from heimdall.map.state import LiveState, MapLimits
+from heimdall_apps.map.feeds import Feeds, receiving
+from heimdall_apps.map.history import restore
+from heimdall_apps.map.state import LiveState, MapLimits
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.gateways import ALICE, BOB, OPERATOR, READER, RunningGateway, running_gateway, write_tokens
 from tests.support.models import metadata, tone
 from tests.support.rfc7946 import assert_rfc7946
 from tests.support.services import NOBODY
 from tests.support.station import Publisher, Station
 from tests.support.waiting import until
-from worker.stack import BrokerServer
 
 RESULTS = "/api/v1/results"
 PARTS = {"metadata": ("x", json.dumps(metadata())), "dataset": ("y", tone())}

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from heimdall.store.client import FAILURES, connect
+from heimdall.infra.redis.client import FAILURES, connect
 from tests.support.redis_groups import redis_cluster, redis_sentinel
 
 GROUPS = {"sentinel": lambda: redis_sentinel(tls=True), "cluster": lambda: redis_cluster(replicas=0, tls=True)}

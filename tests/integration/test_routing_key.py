@@ -7,8 +7,8 @@ import pytest
 from typer.testing import CliRunner
 
 import heimdall
-from heimdall.cli import app
 from heimdall.testing import LocalClient
+from heimdall_apps.cli.main import app
 from tests.promises.answers import CORPUS
 from tests.support.gateways import running_gateway
 from tests.support.models import SAMPLE_RATE, metadata, tone, write_model

@@ -13,10 +13,11 @@ from typer.testing import CliRunner
 from yarl import URL
 
 import heimdall
-from heimdall.amqp.channel import nodes_of
-from heimdall.amqp.control import open_fleet
-from heimdall.cli import app
-from heimdall.doctor.finding import State
+from heimdall.client.transport.channel import nodes_of
+from heimdall.client.transport.control import open_fleet
+from heimdall_apps.cli.commands.doctor.service.members import examine_members
+from heimdall_apps.cli.console.finding import State
+from heimdall_apps.cli.main import app
 from tests.chaos import cluster
 from tests.support.gateways import ALICE, running_gateway, write_tokens
 from tests.support.models import SAMPLE_RATE, metadata, tone
@@ -24,7 +25,6 @@ from tests.support.own_servers import OWN_SERVERS, may_configure
 from tests.support.services import NOBODY, running_service
 from tests.support.station import PATIENCE_S, Station
 from tests.support.waiting import until
-from worker.commands.doctor.members import examine_members
 from worker.config import Settings
 
 SECRET = "c4nary-password"

@@ -9,14 +9,14 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
+from heimdall_apps.cli.commands.ctl.cli import app as ctl
+from heimdall_apps.cli.commands.dead.cli import app as dead
 from tests.acceptance.test_dead_letters import sender
 from tests.support.models import tone, write_model
 from tests.support.secured import Secured
 from tests.support.station import station
 from tests.support.waiting import until
 from tests.support.worlds import copied_registry
-from worker.commands.ctl.cli import app as ctl
-from worker.commands.dead.cli import app as dead
 
 JOBS = 200
 BAD = "bad"

@@ -13,11 +13,13 @@ import pytest
 from yarl import URL
 
 import heimdall
-from heimdall.amqp import watched
-from heimdall.amqp.connect import open_connection
-from heimdall.amqp.control import open_fleet
-from heimdall.amqp.reconnecting import FirstConnection
-from heimdall.doctor.finding import State
+from heimdall.client.transport.control import open_fleet
+from heimdall.client.transport.reconnecting import FirstConnection
+from heimdall.infra.rabbitmq import watched
+from heimdall.infra.rabbitmq.connect import open_connection
+from heimdall_apps.cli.commands.doctor.service import answers
+from heimdall_apps.cli.console.finding import State
+from heimdall_apps.stack.broker import rabbitmq
 from tests.support.gateways import OPERATOR, running_gateway, write_tokens
 from tests.support.models import metadata, tone
 from tests.support.own_servers import needs_own_servers
@@ -26,10 +28,8 @@ from tests.support.station import PATIENCE_S, Station, publisher
 from tests.support.waiting import until
 from tests.unit.client.fakes import Proxy, capture, fake_worker
 from worker.amqp import outbox
-from worker.amqp.publishing import WINDOW
+from worker.amqp.protocol.publishing import WINDOW
 from worker.amqp.session import AmqpSession
-from worker.commands.doctor import answers
-from worker.stack import rabbitmq
 
 SCENE = str(Path(__file__).parents[2] / "examples/scene.sigmf-meta")
 PUBLISH, DECLARE = b"\x00\x3c\x00\x28", b"\x00\x32\x00\x0a"
@@ -107,7 +107,7 @@ async def test_every_call_ends_if_its_node_falls_silent(shared_station, broker, 
 
     async def of_command(line):
         environment = os.environ | {"HEIMDALL_AMQP_URL": url, "HEIMDALL_REDIS_URL": shared_station.redis_url}
-        argv = [sys.executable, "-m", "heimdall.cli", *line.split()]
+        argv = [sys.executable, "-m", "heimdall_apps.cli", *line.split()]
         process = await asyncio.create_subprocess_exec(*argv, env=environment, stdout=-1, stderr=-2)
         try:
             printed, _ = await process.communicate()
@@ -150,8 +150,8 @@ async def test_every_call_ends_if_its_node_falls_silent(shared_station, broker, 
 async def test_client_moves_on_from_a_silent_node_with_unsent_data(amqp_url, monkeypatch):
     """The missing heartbeat ends the connection long before the confirm's timeout, and the next node takes the job."""
     monkeypatch.setattr(watched, "_TICK_S", 0.1)
-    monkeypatch.setattr("heimdall.amqp.publisher.CONFIRM_TIMEOUT_S", 3600)
-    monkeypatch.setattr("heimdall.amqp.connect._HEAD_START_S", 3600)
+    monkeypatch.setattr("heimdall.client.transport.publisher.CONFIRM_TIMEOUT_S", 3600)
+    monkeypatch.setattr("heimdall.infra.rabbitmq.connect._HEAD_START_S", 3600)
     async with fake_worker(amqp_url) as worker, falling_silent(amqp_url) as silent:
         worker.reply = lambda *_: asyncio.sleep(0)
         urls = f"{silent} {amqp_url}?heartbeat=0"

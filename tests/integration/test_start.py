@@ -12,12 +12,12 @@ from urllib.parse import urlsplit, urlunsplit
 
 import pytest
 
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.services import NOBODY, running_service, without_servers
 from tests.support.station import PATIENCE_S, Station
 from tests.support.waiting import until, wait_until
-from worker.errors import SettingRefused
-from worker.stack import BrokerServer
+from worker.runtime.errors import SettingRefused
 
 ROOT = Path(__file__).parents[2]
 
@@ -125,7 +125,7 @@ def test_worker_runs_as_a_user_without_a_home_directory(own_station: Station) ->
         pytest.skip("no user namespaces here")
     worker = own_station.worker(argv=[*someone, *own_station.argv])
     assert "home directory" not in worker.log_text()
-    command = [*someone, sys.executable, "-m", "heimdall.cli", "ctl", "promote", "99"]
+    command = [*someone, sys.executable, "-m", "heimdall_apps.cli", "ctl", "promote", "99"]
     command += ["--tracking-uri", own_station.tracking_uri, "--amqp-url", own_station.amqp_url]
     ended = subprocess.run(command, check=False, capture_output=True, text=True)
     assert "version=99) not found" in ended.stderr

@@ -12,8 +12,8 @@ from aio_pika.abc import AbstractIncomingMessage, AbstractQueue
 from prometheus_client import CollectorRegistry, Counter
 
 from heimdall import BrokerUnreachable, HeimdallClient
-from heimdall.amqp.control import open_fleet
-from heimdall.store.client import connect
+from heimdall.client.transport.control import open_fleet
+from heimdall.infra.redis.client import connect
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import metadata, tone
 from tests.support.secured import HOST, Secured

@@ -9,15 +9,15 @@ import pytest
 from typer.testing import CliRunner
 from yarl import URL
 
-from heimdall.amqp import control
+from heimdall.client.transport import control
+from heimdall_apps.cli.commands.top.cli import app
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import tone
 from tests.support.services import NOBODY, running_service
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import PATIENCE_S, Publisher, Station
-from worker.commands.top.cli import app
 from worker.operate.control import Control
-from worker.stack import BrokerServer
 
 
 def top(station: Station, *arguments: str, code: int = 0) -> str:

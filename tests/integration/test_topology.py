@@ -8,9 +8,9 @@ import pytest
 from aio_pika import ExchangeType
 from aio_pika.exceptions import ChannelPreconditionFailed, DeliveryError
 
-from heimdall.amqp import subscriber
-from heimdall.amqp.backlog import open_backlog
-from heimdall.amqp.control import open_fleet
+from heimdall.client.transport import subscriber
+from heimdall.client.transport.backlog import open_backlog
+from heimdall.client.transport.control import open_fleet
 from heimdall.wire.events import EXCHANGE
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import tone

@@ -7,15 +7,15 @@ from types import SimpleNamespace
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.amqp.control import open_fleet
-from heimdall.gateway.workers import ReloadOrder, reload
+from heimdall.client.transport.control import open_fleet
+from heimdall_apps.cli.commands.ctl.cli import app as ctl
+from heimdall_apps.gateway.workers import ReloadOrder, reload
 from tests.integration.test_doctor import doctor
 from tests.integration.test_top import top
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.services import running_service
 from tests.support.stack import fresh_database
 from tests.support.waiting import until
-from worker.commands.ctl.cli import app as ctl
 
 pytestmark = pytest.mark.slow
 VHF = {"model_name": "vhf", "queue": "heimdall.inference.vhf", "routing_key": "localize.vhf"}

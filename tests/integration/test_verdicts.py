@@ -10,14 +10,14 @@ import pytest
 from typer.testing import CliRunner
 
 from examples.training.model_file import read_contract, write_contract
-from heimdall.cli import app
+from heimdall.inference.builtin import BUILTIN
 from heimdall.simulation.network import TORINO
 from heimdall.simulation.scenes import fresh_scenes
-from heimdall.solver import BUILTIN
+from heimdall_apps.cli.commands.ctl.checklist import SAMPLES
+from heimdall_apps.cli.main import app
 from tests.support.metrics import page
 from tests.support.station import publisher
 from tests.support.waiting import until
-from worker.rollout.checklist import SAMPLES
 from worker.rollout.plan import EXPECT_CHANGE_TAG, FAILED_TAG
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]

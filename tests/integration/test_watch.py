@@ -22,7 +22,10 @@ pytestmark = pytest.mark.slow
 
 def started(amqp_url, *arguments):
     """Start a CLI command as a subprocess with its standard output piped."""
-    line, variables = [sys.executable, "-m", "heimdall.cli", *map(str, arguments)], os.environ | environment(amqp_url)
+    line, variables = (
+        [sys.executable, "-m", "heimdall_apps.cli", *map(str, arguments)],
+        os.environ | environment(amqp_url),
+    )
     return subprocess.Popen(line, env=variables, stdout=subprocess.PIPE, text=True)
 
 

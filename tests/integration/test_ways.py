@@ -19,12 +19,12 @@ import typer
 from typer.testing import CliRunner
 
 import heimdall
-from heimdall.cli import app
-from heimdall.commands.common.applying import RULES
-from heimdall.receivers.listed import frame_of
-from heimdall.solver import BUILTIN
-from heimdall.steps import read
+from heimdall.client.steps import read
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inputs.receivers.listed import frame_of
 from heimdall.wire.events import EXCHANGE
+from heimdall_apps.cli.main import app
+from heimdall_apps.cli.options.applying import RULES
 from tests.support import wandering
 from tests.support.gateways import ALICE, running_gateway, write_tokens
 from tests.support.models import metadata, tone

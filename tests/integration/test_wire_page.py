@@ -7,8 +7,8 @@ from urllib.parse import urlsplit
 import numpy as np
 import pytest
 
-from heimdall.geo.wgs84 import distance_m
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall.numerics.geo.wgs84 import distance_m
 from tests.support.pages import Terminal, blocks
 from tests.support.secured import Secured
 from tests.support.station import station

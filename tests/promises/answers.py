@@ -17,8 +17,8 @@ import aio_pika
 import redis
 from typer.testing import CliRunner
 
+from heimdall_apps.stack.service import ServiceProcess
 from tests.promises.session import keys
-from worker.stack import ServiceProcess
 
 CORPUS = Path(__file__).with_name("corpus")
 CASES = tomllib.loads((CORPUS / "cases.toml").read_text("utf-8"))

@@ -9,10 +9,10 @@ from pathlib import Path
 import numpy as np
 import orjson
 
-from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import decode_capture
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.features import FEATURES_VERSION, FeaturePlan
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.features.tensors import FEATURES_VERSION, FeaturePlan
+from heimdall.inference.parsing.reading import read_json, read_sigmf
+from heimdall.inference.parsing.recording import decode_capture
 
 FOLDER = Path(__file__).with_name("feature_inputs")
 SAVED = FOLDER / f"features-{FEATURES_VERSION}.npz"

@@ -12,8 +12,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from heimdall_apps.stack.broker import rabbitmq
+from heimdall_apps.stack.store import redis
 from tests.promises.answers import CORPUS
-from worker.stack import rabbitmq, redis
 
 ROOT = Path(__file__).parents[2]
 RELEASED = Path(__file__).with_name("released")
@@ -35,7 +36,7 @@ def record(commit):
     (release / "corpus").mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory() as source, TemporaryDirectory() as work:
         subprocess.run(["tar", "-x", "-C", source], input=_git("archive", commit), check=True)
-        shutil.copy(Path(source, "heimdall/solver/builtin.onnx"), release)
+        shutil.copy(Path(source, "heimdall/inference/builtin/builtin.onnx"), release)
         shutil.rmtree(Path(source, "tests"))
         Path(source, "tests").symlink_to(ROOT / "tests")  # Run the release's code with the current tests.
         lay_out_corpus(release, Path(work))

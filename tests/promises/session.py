@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 from typer.testing import CliRunner
 
-from worker.stack import ServiceProcess
+from heimdall_apps.stack.service import ServiceProcess
 
 MODEL = "examples/models/torino.onnx"
 SCENE = "examples/scene.sigmf-meta"
@@ -110,7 +110,7 @@ def _run(lines, env, **urls) -> set[str]:
 
 
 def _follow(env) -> set[str]:
-    command = [sys.executable, "-m", "heimdall.cli", "follow", "--json", "--count", "1", "--timeout", "120"]
+    command = [sys.executable, "-m", "heimdall_apps.cli", "follow", "--json", "--count", "1", "--timeout", "120"]
     with subprocess.Popen([*command, "--amqp-url", env["HEIMDALL_AMQP_URL"]], stdout=subprocess.PIPE) as follower:
         while follower.poll() is None:  # Until it has subscribed.
             _run({"": f"locate {SCENE}"}, env)

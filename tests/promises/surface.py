@@ -24,6 +24,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, get_args
 
+PACKAGES = ("heimdall", "heimdall_apps", "worker")
 ROOT = Path.cwd().resolve()
 FOR_CONTRIBUTORS = {"architecture.md", "design.md", "new-reader.md", "releasing.md"}
 """Pages about the source. new-reader.md itself says that the helpers in its example may change."""
@@ -103,7 +104,7 @@ def resolve(path: str) -> Any:
 @functools.cache
 def literals() -> frozenset[str]:
     """Every string constant in the installed packages."""
-    trees = (ast.parse(file.read_bytes()) for top in ("heimdall", "worker") for file in (ROOT / top).rglob("*.py"))
+    trees = (ast.parse(file.read_bytes()) for top in PACKAGES for file in (ROOT / top).rglob("*.py"))
     nodes = (node for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Constant))
     return frozenset(node.value for node in nodes if isinstance(node.value, str))
 
@@ -280,7 +281,7 @@ def command(name: str, one: Any, *, with_hidden: bool) -> Iterator[str]:
 
 def cli(saved: Saved) -> Iterator[str]:
     """What `--help` shows."""
-    tree = importlib.import_module("typer.main").get_command(load("heimdall.cli").app)
+    tree = importlib.import_module("typer.main").get_command(load("heimdall_apps.cli.main").app)
     return command("heimdall", tree, with_hidden=saved is not None)
 
 
@@ -303,8 +304,10 @@ def route(saved: Saved) -> Iterator[str]:
     """The worker's pages, and the gateway's operations."""
     paths = in_source(r"`(/(?:metrics|health/\w+|model/\w+))`", saved and [line.split()[-1] for line in saved])
     yield from (f"worker GET {path}" for path in paths)
-    options = load("heimdall.gateway.options").GatewayOptions("amqp://unused.invalid/", "redis://unused.invalid/0")
-    app = load("heimdall.gateway.app").make_app(load("heimdall.gateway.service").Gateway(options))  # It is not started.
+    options = load("heimdall_apps.gateway.options").GatewayOptions("amqp://unused.invalid/", "redis://unused.invalid/0")
+    app = load("heimdall_apps.gateway.app").make_app(
+        load("heimdall_apps.gateway.service").Gateway(options)
+    )  # It is not started.
     while not hasattr(app, "openapi"):
         app = next(value for key, value in vars(app).items() if key.strip("_") == "app")
     for path, operations in app.openapi()["paths"].items():
@@ -317,7 +320,7 @@ def route(saved: Saved) -> Iterator[str]:
 
 def metric(saved: Saved) -> Iterator[str]:
     """Names, types and labels of the worker's and the gateway's metrics."""
-    owners = [load("worker.telemetry.metrics").Metrics(), load("heimdall.gateway.metrics").GatewayMetrics()]
+    owners = [load("worker.telemetry.metrics").Metrics(), load("heimdall_apps.gateway.metrics").GatewayMetrics()]
     for one in (value for owner in owners for value in vars(owner).values() if hasattr(value, "_labelnames")):
         short = one._name.removeprefix("heimdall_gateway_")  # As in the gateway's table.
         if saved is not None or is_shown(short) or is_shown(f"{short}_total"):
@@ -328,7 +331,7 @@ def error(saved: Saved) -> Iterator[str]:
     """Error codes of the worker and the gateway, and each reason with the code that it is sent under."""
     problems = load("heimdall.wire.problems")
     lines = [f"worker {code.value}" for code in problems.ErrorCode]
-    lines += [f"gateway {code} {row.status}" for code, row in load("heimdall.gateway.problems").TABLE.items()]
+    lines += [f"gateway {code} {row.status}" for code, row in load("heimdall_apps.gateway.problems").TABLE.items()]
     lines += [f"reason {reason} code {row.code}" for reason, row in problems.REASON_TABLE.items()]
     return (line for line in lines if saved is not None or is_shown(line.split()[1]))
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import redis
 
-from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from tests.promises.answers import CASES, RESULT_KEY, local_answers, queue_answers
 from tests.promises.breaks import accepted_aspects
 from tests.promises.record import LAST_RELEASE, lay_out_corpus

@@ -7,15 +7,15 @@ import numpy as np
 import pytest
 
 from heimdall.errors import ModelRejected
-from heimdall.locating.loading import check_golden
-from heimdall.model.features import FEATURES_VERSION
-from heimdall.model.golden import VERSION_KEY
-from heimdall.model.session import SessionOptions
+from heimdall.inference.features.tensors import FEATURES_VERSION
+from heimdall.inference.model.golden import VERSION_KEY
+from heimdall.inference.model.loading import check_golden
+from heimdall.inference.model.session import SessionOptions
 from tests.promises.answers import CORPUS, heimdall, succeed
 from tests.promises.features import SAVED, features
 from tests.promises.record import RELEASED
 from tests.support.children import children_in_process  # noqa: F401
-from worker.rollout.loading import open_model
+from worker.rollout.load.loading import open_model
 
 REMEDY = "raise FEATURES_VERSION, then run `python -m tests.promises.features`"
 

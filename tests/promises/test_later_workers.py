@@ -7,7 +7,7 @@ import pytest
 from rich.console import Console
 
 from heimdall import ErrorCode, LocalizationError
-from heimdall.amqp.replies import read_reply
+from heimdall.client.transport.replies import read_reply
 from heimdall.output.problems import describe_error
 from tests.unit.client.fakes import describe_result
 

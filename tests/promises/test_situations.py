@@ -5,7 +5,7 @@ from functools import cache
 
 import pytest
 
-from heimdall.locating import file_model
+from heimdall.client.in_process import file_model
 from tests.promises.breaks import accepted_aspects
 from tests.promises.record import LAST_RELEASE
 from tests.promises.situations import SITUATIONS, TRANSMISSIONS, figures

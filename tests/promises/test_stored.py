@@ -15,26 +15,26 @@ import pytest
 from typer.testing import CliRunner
 
 from heimdall import Calibration, CaptureError, load, locate, read_receivers
-from heimdall.cli import app
-from heimdall.commands.publish_windows import Publishing, RecordingOptions
+from heimdall.client.outcomes import read_outcome
 from heimdall.evaluation.labels import find_labelled
 from heimdall.evaluation.report import as_document, evaluate, read_report
-from heimdall.exports.cot import CotEvents
-from heimdall.exports.export import ExportOptions
-from heimdall.exports.geojson import GeojsonSequence, track_members
-from heimdall.files.folders import identity
-from heimdall.files.windows import Stretch, Windows
-from heimdall.gateway.workers import WorkerPages
-from heimdall.outcomes import read_outcome
+from heimdall.inputs.files.folders import identity
+from heimdall.inputs.files.windows import Stretch, Windows
+from heimdall.inputs.watching import scenes
+from heimdall.inputs.watching.journal import Journal
+from heimdall.numerics.tracking.tracks import Tracks
 from heimdall.output.entries import Found
-from heimdall.tracking.tracks import Tracks
-from heimdall.watching import scenes
-from heimdall.watching.journal import Journal
+from heimdall.output.exports.cot import CotEvents
+from heimdall.output.exports.export import ExportOptions
+from heimdall.output.exports.geojson import GeojsonSequence, track_members
 from heimdall.wire.events import CompleteEvent, FailedEvent
 from heimdall.wire.labels import Annotation
 from heimdall.wire.time import parse_datetime_ns
+from heimdall_apps.cli.commands.dead.letter import read_letter
+from heimdall_apps.cli.commands.publish.windows import Publishing, RecordingOptions
+from heimdall_apps.cli.main import app
+from heimdall_apps.gateway.workers import WorkerPages
 from tests.promises.session import keys
-from worker.commands.dead.letter import read_letter
 
 RELEASED = Path(__file__).parent / "released"
 

@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 import heimdall
-from heimdall.outcomes import read_outcome
+from heimdall.client.outcomes import read_outcome
 from tests.promises.answers import CORPUS
 from tests.promises.record import RELEASED
 from tests.promises.test_stored import assert_holds

@@ -11,11 +11,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from heimdall.commands.common import up_state
+from heimdall_apps.stack import installation, up_state
+from heimdall_apps.stack.kept.folder import open_folder
+from heimdall_apps.stack.kept.ownership import refuse_foreign
 from tests.promises.test_stored import RELEASED
-from worker.stack import installation
-from worker.stack.kept.folder import open_folder
-from worker.stack.kept.ownership import refuse_foreign
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from pamqp.header import ContentHeader
 
 from tests.simulation.virtual_time import EPOCH_S
 from tests.support.graphs import metadata
-from worker.amqp.publishing import Confirm
+from worker.amqp.protocol.publishing import Confirm
 from worker.amqp.session import AmqpSession
 
 ROUND_TRIP_S = 0.002

@@ -13,17 +13,17 @@ from unittest.mock import patch
 
 from structlog.testing import capture_logs
 
-from heimdall.locating.runs import Run
+from heimdall.inference.runs import Run
 from tests.simulation.broker import ROUND_TRIP_S, Broker, Job, Session
 from tests.simulation.mix import COSTLY_SHARE, END_S, FAULTS_END_S
 from tests.simulation.virtual_time import Core, VirtualLoop
 from tests.support.graphs import load, tone
 from worker.amqp.flow import Flow
+from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.batch.intake import Intake
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
 from worker.batch.settle import AnswerPolicy, Settler
-from worker.batch.version_monitor import VersionMonitor
 from worker.jobs.claims import Claims
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models

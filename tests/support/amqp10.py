@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import pika
 import pytest
 
-from worker.stack import BrokerServer
+from heimdall_apps.stack.broker import BrokerServer
 
 proton = pytest.importorskip("proton", reason="AMQP 1.0 needs python-qpid-proton, of the dependency group amqp10")
 proton_reactor = pytest.importorskip("proton.reactor")

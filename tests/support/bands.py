@@ -8,7 +8,7 @@ import numpy as np
 
 from bench.accuracy.band.scenes import Scene, Setting, simulate
 from bench.accuracy.band.stations import CARRIER, FOUR_FSK, GMSK, SPEECH, Station
-from heimdall.capture import Capture
+from heimdall.inputs.job.capture import Capture
 
 SETTING = Setting(rate_hz=120e3, duration_s=1.0)
 ALWAYS = [(0.0, 1.0)]

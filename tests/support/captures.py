@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from heimdall.capture import Capture
+from heimdall.inputs.job.capture import Capture
 from heimdall.simulation.network import TORINO
 from heimdall.simulation.scenes import fresh_scenes
 from heimdall.wire.sigmf import SampleRange, SigmfMetadata

@@ -12,11 +12,11 @@ from importlib import import_module
 
 import pytest
 
-from worker import child
+from worker.runtime import child
 
 
 class InProcess:
-    """An in-process replacement for `worker.child.Child` that still passes all messages through JSON."""
+    """An in-process replacement for `worker.runtime.child.Child` that still passes all messages through JSON."""
 
     def __init__(self, module):
         self._work = import_module(module).work

@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from worker.stack.process import OwnedProcess
+from heimdall_apps.stack.process import OwnedProcess
 from worker.telemetry.logs import _QUIET
 
 _SERVICES = frozenset({"worker", "gateway", "map", "up"})
@@ -28,8 +28,8 @@ _ALARMING_TEXT = re.compile(
     r"|Exception ignored|Fatal Python|\[[WEF]:onnxruntime"
 )
 _TRACEBACK = "Traceback (most recent call last)"
-_OWN_CODE = re.compile(r"/(worker|heimdall)/[\w/]+\.py")
-_OWN_OR_SILENCED = frozenset({"heimdall", "worker", *_QUIET})
+_OWN_CODE = re.compile(r"/(worker|heimdall|heimdall_apps)/[\w/]+\.py")
+_OWN_OR_SILENCED = frozenset({"heimdall", "heimdall_apps", "worker", *_QUIET})
 """Loggers whose warnings are Heimdall's own, or do not reach the log of a real worker."""
 _TESTS_OWN_CLIENTS = ("aio_pika", "aiormq")
 """Within a test's process, the log of these libraries cannot be told from that of the test's own connections."""

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import yaml
 
-from worker.stack.process import OwnedProcess
+from heimdall_apps.stack.process import OwnedProcess
 
 ROOT: Final = Path(__file__).parents[2]
 SERVICES: Final[dict[str, dict[str, Any]]] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]

@@ -7,8 +7,8 @@ import os
 import signal
 import sys
 
-from heimdall.model.features import Tensors
-from heimdall.model.session import OnnxSession
+from heimdall.inference.features.tensors import Tensors
+from heimdall.inference.model.session import OnnxSession
 from worker.__main__ import main
 
 DEADLY_ABOVE_DB = 20.0

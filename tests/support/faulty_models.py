@@ -96,7 +96,7 @@ def worker_that_on_failure(statement):
     """
     program = f"""
 import os, runpy
-from heimdall.model.session import OnnxSession
+from heimdall.inference.model.session import OnnxSession
 original = OnnxSession.run
 def run(session, *arguments):
     try:

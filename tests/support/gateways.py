@@ -9,11 +9,12 @@ from urllib.parse import urlsplit
 
 import httpx
 
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.service import ServiceProcess
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Station
-from worker.stack import BrokerServer, ServiceProcess
 
-GATEWAY = (sys.executable, "-m", "heimdall.cli", "gateway")
+GATEWAY = (sys.executable, "-m", "heimdall_apps.cli", "gateway")
 ALICE, BOB, READER, OPERATOR, STRANGER = (
     f"{name}-token-0123456789" for name in ("alice", "bob", "reader", "operator", "stranger")
 )

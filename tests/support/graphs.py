@@ -19,11 +19,11 @@ import numpy as np
 import onnx
 from onnx import TensorProto, helper, numpy_helper
 
-from heimdall.model.contract.document import METADATA_KEY, ModelContract
-from heimdall.model.features import FeaturePlan
-from heimdall.model.receiver_rows import Item, ReceiverRows
+from heimdall.inference.contract.document import METADATA_KEY, ModelContract
+from heimdall.inference.features.receiver_rows import Item, ReceiverRows
+from heimdall.inference.features.tensors import FeaturePlan
 from tests.support import models
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.load.loading import LoadOptions, load_version
 from worker.rollout.versions import ModelVersion, VersionRecord
 
 OPSET = 17

@@ -19,8 +19,8 @@ from scipy import fft
 from websockets.asyncio.server import ServerConnection, serve
 from websockets.exceptions import ConnectionClosed
 
-from heimdall.geo.paths import travel_time_s
-from heimdall.support.loop_thread import LoopThread
+from heimdall.infra.loop_thread import LoopThread
+from heimdall.numerics.geo.paths import travel_time_s
 
 DCF77 = (50.0152, 9.0112)
 PLACES = {

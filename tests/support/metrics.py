@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from worker.stack import ServiceProcess
+from heimdall_apps.stack.service import ServiceProcess
 
 UPSTREAM = [
     "inference_latency_ms",

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from http import HTTPStatus
 from pathlib import Path
 
-from worker.stack.ports import PortLease
-from worker.stack.process import OwnedProcess
-from worker.stack.service import read_page
+from heimdall_apps.stack.ports import PortLease
+from heimdall_apps.stack.process import OwnedProcess
+from heimdall_apps.stack.service import read_page
 
 ROOT = Path(__file__).resolve().parents[2]
 LOCK = ROOT / "deploy/requirements/mlflow.lock"

@@ -9,9 +9,9 @@ import numpy as np
 import onnx
 from onnx import TensorProto, helper, numpy_helper
 
-from heimdall.dsp.datatypes import decode
-from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.inference.contract.document import METADATA_KEY, ModelContract
+from heimdall.numerics.signal.datatypes import decode
+from heimdall.numerics.signal.spectrogram.log_mel import LogMel
 from heimdall.wire.sigmf import Datatype
 
 SAMPLE_RATE = 48_000.0

@@ -6,10 +6,10 @@ from functools import cache
 import numpy as np
 from pyproj import Transformer
 
-from heimdall.capture import Capture
-from heimdall.geo.paths import refractive_index
-from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m, wgs84_to_enu
-from heimdall.local import Locator
+from heimdall.client.local import Locator
+from heimdall.inputs.job.capture import Capture
+from heimdall.numerics.geo.paths import refractive_index
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84, geodesic_distance_m, wgs84_to_enu
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import Arrivals
 

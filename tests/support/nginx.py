@@ -10,11 +10,11 @@ import httpx
 import pytest
 
 from deploy.local import apt
+from heimdall_apps.stack.errors import MissingProgram
+from heimdall_apps.stack.ports import PortLease
+from heimdall_apps.stack.process import OwnedProcess
 from tests.support.pages import ROOT
 from tests.support.waiting import PATIENCE_S
-from worker.stack import MissingProgram
-from worker.stack.ports import PortLease
-from worker.stack.process import OwnedProcess
 
 _CONFIGURATION = """
 daemon off;

@@ -11,8 +11,8 @@ from typing import Any
 import boto3
 from botocore.config import Config
 
-from worker.stack.ports import PortLease
-from worker.stack.process import OwnedProcess
+from heimdall_apps.stack.ports import PortLease
+from heimdall_apps.stack.process import OwnedProcess
 
 LOGIN = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_DEFAULT_REGION": "eu-south-1"}
 READY_TIMEOUT_S = 60.0

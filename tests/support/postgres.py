@@ -13,8 +13,8 @@ import psycopg
 import pytest
 
 from deploy.local import apt
+from heimdall_apps.stack.ports import PortLease
 from tests.support.waiting import wait_until
-from worker.stack.ports import PortLease
 
 
 def _programs() -> Path | None:

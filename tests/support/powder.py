@@ -12,12 +12,12 @@ import numpy as np
 from examples.powder import iq
 from examples.powder.campus import FINAL, load_campus
 from examples.powder.model_file import sigmf_of
-from heimdall.locating.loading import load_model
-from heimdall.model.session import SessionOptions
+from heimdall.inference.model.loading import load_model
+from heimdall.inference.model.session import SessionOptions
 from tests.support.real_data import real_data
 from tests.support.runs import located
 from tests.unit.jobs.messages import Message
-from worker.feedback.readings import scene_of
+from worker.feedback.receivers.readings import scene_of
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion
 

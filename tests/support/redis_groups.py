@@ -15,12 +15,12 @@ from typing import Any
 import redis
 import trustme
 
+from heimdall_apps.stack import conda, store
+from heimdall_apps.stack.ports import PortLease
+from heimdall_apps.stack.process import OwnedProcess
+from heimdall_apps.stack.source import Source, choose
 from tests.support.site_files import site_folder
 from tests.support.waiting import wait_until
-from worker.stack import conda, store
-from worker.stack.ports import PortLease
-from worker.stack.process import OwnedProcess
-from worker.stack.source import Source, choose
 
 SHIPPED = site_folder()
 SERVICE = "heimdall"

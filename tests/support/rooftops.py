@@ -7,8 +7,8 @@ from pathlib import Path
 import numpy as np
 from typer.testing import CliRunner
 
-from heimdall.cli import app
 from heimdall.wire.time import format_datetime_ns
+from heimdall_apps.cli.main import app
 from tests.support.stamps import NOON_NS
 
 SITES_M = {"ash": (0, 0), "birch": (9000, 500), "cedar": (9500, 8000), "elm": (-500, 8500), "fir": (4000, -3000)}

@@ -1,6 +1,6 @@
 """Helpers that run the worker's processing steps synchronously, without threads, Redis or a broker."""
 
-from heimdall.locating.runs import Run
+from heimdall.inference.runs import Run
 from heimdall.wire.result import LocalizationResult
 from worker.batch.admission import AdmissionRules, AdmittedJob, admit
 from worker.batch.answers import encode_answers, error_answer, read_outputs

@@ -13,11 +13,13 @@ from pathlib import Path
 import pytest
 import trustme
 
+from heimdall_apps.stack import conda, store
+from heimdall_apps.stack.broker import BrokerServer, rabbitmq
+from heimdall_apps.stack.ports import PortLease
+from heimdall_apps.stack.store import RedisServer
 from tests.support.composed import SERVICES
 from tests.support.own_servers import OWN_SERVERS, may_configure
 from tests.support.site_files import site_folder
-from worker.stack import BrokerServer, RedisServer, conda, rabbitmq, store
-from worker.stack.ports import PortLease
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 DEFINITIONS = site_folder() / "definitions.json"

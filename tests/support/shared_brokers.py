@@ -12,8 +12,9 @@ from multiprocessing.connection import Client, Listener
 
 import pytest
 
-from worker.stack import BrokerServer, LocalStackError, rabbitmq
-from worker.stack.server import Controls
+from heimdall_apps.stack.broker import BrokerServer, rabbitmq
+from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.server import Controls
 
 _ADDRESS = pytest.StashKey[str]()
 

@@ -3,14 +3,11 @@
 Hundreds of tests run a command, and for most of them its start takes longer than what they test.
 """
 
-from functools import cache
-
 import pytest
 
-from heimdall.commands.common import loading
-from heimdall.locating import file_model
-from heimdall.model import session
-from heimdall.solver import BUILTIN
+from heimdall.client.in_process import file_model
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.model import session
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -40,12 +37,4 @@ def shared_solver():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(session, "_load", load_once)
         patch.setattr(file_model, "check_golden", check_once)
-        yield
-
-
-@pytest.fixture(scope="session", autouse=True)
-def shared_entry_points():
-    """Search the installed packages for commands only once. The development environment has hundreds of packages."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(loading, "entry_points", cache(loading.entry_points))
         yield

@@ -20,10 +20,12 @@ from uuid import uuid4
 import pytest
 import redis as redis_client
 
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.errors import NotControllable
+from heimdall_apps.stack.ports import PortLease
+from heimdall_apps.stack.store import RedisServer, redis
 from tests.support.own_servers import OWN_SERVERS, may_configure
 from tests.support.shared_brokers import shared_broker
-from worker.stack import BrokerServer, NotControllable, RedisServer, redis
-from worker.stack.ports import PortLease
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 ERRORS_FROM = 400

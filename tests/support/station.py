@@ -18,10 +18,10 @@ import aio_pika
 import redis as redis_client
 from aio_pika.abc import AbstractIncomingMessage
 
+from heimdall_apps.stack.service import ServiceProcess
 from tests.support.models import metadata, tone
 from worker.amqp.topology import LETTER_QUEUES
 from worker.rollout.registry.client import Registry
-from worker.stack import ServiceProcess
 
 PATIENCE_S = 120.0
 STATE = "state"

@@ -8,9 +8,9 @@ from uuid import uuid4
 
 import aio_pika
 
+from heimdall_apps.stack.broker import BrokerServer
 from tests.support.stack import management
 from tests.support.station import PATIENCE_S, Station
-from worker.stack import BrokerServer
 
 JOB_KEYS = ("localize", "dead", "localization.complete", "localization.failed", "worker.all")
 OTHERS_QUEUES = (

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from heimdall_apps.stack.process import OwnedProcess
 from tests.support.clean_logs import watch
 from tests.support.station import without_pandas
-from worker.stack.process import OwnedProcess
 
 _PATIENCE_S = 600.0
 

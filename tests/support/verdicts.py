@@ -5,14 +5,14 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from heimdall.geo.wgs84 import enu_to_wgs84
-from heimdall.model.outputs import Estimate
+from heimdall.inference.model.outputs import Estimate
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84
 from heimdall.wire.labels import TRUTH, Annotation
-from worker.feedback.observations import scored_pair
-from worker.rollout.checklist import Evidence, check
-from worker.rollout.comparison import Pair, Score
+from heimdall_apps.cli.commands.ctl.checklist import Evidence, check
+from worker.feedback.trial.comparison import Pair, Score
+from worker.feedback.trial.observations import scored_pair
+from worker.feedback.trial.record import Observation, Timing, Trial
 from worker.rollout.contradiction import Contradictions, Difference, difference
-from worker.rollout.trial import Observation, Timing, Trial
 
 HALF_WIDTH_M = 18_000.0
 SIGMA_M = (1100.0, 3300.0)

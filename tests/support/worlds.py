@@ -9,16 +9,17 @@ from pathlib import Path
 
 import pytest
 
+from heimdall_apps.stack.broker import BrokerServer
+from heimdall_apps.stack.store import RedisServer
 from tests.support.models import write_model
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import STATE, Publisher, Station, publisher, station
 from worker.config import Settings
 from worker.factory import build_registry, load_options
-from worker.rollout.model_cache import ModelCache
+from worker.rollout.load.model_cache import ModelCache
+from worker.rollout.load.proof import load_proven
 from worker.rollout.plan import plan_rollout
-from worker.rollout.proof import load_proven
 from worker.rollout.registry.client import Registry
-from worker.stack import BrokerServer, RedisServer
 
 
 @pytest.fixture(scope="session")

@@ -12,9 +12,9 @@ import psutil
 import pytest
 
 from tests.support.waiting import PATIENCE_S, wait_until
-from worker import child
-from worker.child import Child, ChildLimits, end_all, giving_way, run_child
-from worker.errors import Unavailable
+from worker.runtime import child
+from worker.runtime.child import Child, ChildLimits, end_all, giving_way, run_child
+from worker.runtime.errors import Unavailable
 
 MIB = 1024 * 1024
 LIMITS = ChildLimits(cpu_s=60.0, data_bytes=512 * MIB)
@@ -127,7 +127,7 @@ def test_modules_in_the_working_directory_are_not_imported(tmp_path_factory, mon
 def test_the_child_dies_with_its_parent():
     """No process is left if the worker is killed."""
     program = (
-        "from worker.child import Child\n"
+        "from worker.runtime.child import Child\n"
         f"Child('obedient').run({{'code': {WAITS!r}}}, 600, on_line=lambda line: print(line['pid'], flush=True))\n"
     )
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE) as parent:

@@ -7,10 +7,10 @@ import pytest
 from pydantic import ValidationError
 
 from deploy.local import apt
+from heimdall_apps.stack import broker, store
 from tests.chaos import injection
 from worker.config import ENV_PREFIX, Settings, aliases, ignored_variables, refusals, unknown_variables
 from worker.config.settings import _refusal
-from worker.stack import broker, store
 
 SECRET = "hunter2"
 

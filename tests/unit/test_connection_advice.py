@@ -12,12 +12,12 @@ import trustme
 from yarl import URL
 
 import heimdall
-from heimdall.amqp.connect import open_connection
-from heimdall.doctor.checks import examine_client
-from heimdall.support.connection_advice import explain
+from heimdall.infra.connection_advice import explain
+from heimdall.infra.rabbitmq.connect import open_connection
+from heimdall_apps.cli.commands.doctor.client import examine_client
+from heimdall_apps.cli.commands.doctor.service.store import examine_store
 from tests.support.services import NOBODY
 from tests.support.waiting import PATIENCE_S
-from worker.commands.doctor.store import examine_store
 from worker.config.settings import Settings
 
 HOST = "127.0.0.1"

@@ -3,10 +3,10 @@ import pickle
 import pytest
 
 from heimdall.errors import HeimdallError, LocalizationError, LocalizationTimeout, ModelRejected
-from heimdall.support import job_errors as errors
-from heimdall.support.job_errors import InternalError, JobError
+from heimdall.errors import jobs as errors
+from heimdall.errors.jobs import InternalError, JobError
 from heimdall.wire.problems import ErrorCode, Problem, ProblemError, error_row
-from worker.errors import Unavailable
+from worker.runtime.errors import Unavailable
 
 JOB_ERRORS = [value for value in vars(errors).values() if isinstance(value, type) and issubclass(value, JobError)]
 

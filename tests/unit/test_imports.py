@@ -11,6 +11,7 @@ NOT_AT_A_START = {
         "boto3",
         "botocore",
         "heimdall.client",
+        "heimdall_apps",
         "fastapi",
         "flask",
         "google",
@@ -20,11 +21,12 @@ NOT_AT_A_START = {
         "sqlalchemy",
         "typer",
     },
-    "worker.rollout.proof": {
+    "worker.rollout.load.proof": {
         "aio_pika",
         "aiohttp",
         "alembic",
         "heimdall.client",
+        "heimdall_apps",
         "mlflow",
         "onnx",
         "redis",
@@ -54,6 +56,13 @@ def test_startup_avoids_unneeded_heavy_imports(module):
 def test_importing_starts_no_thread():
     """Worker processes are forked after the imports, and ONNX Runtime must not start a telemetry thread."""
     statement = "import os, worker.__main__; print(len(os.listdir('/proc/self/task')))"
+    done = subprocess.run([sys.executable, "-c", statement], check=True, capture_output=True, text=True, env=_nowhere())
+    assert done.stdout.strip() == "1"
+
+
+def test_programs_turn_the_telemetry_of_onnx_runtime_off():
+    """A command may import ONNX Runtime before anything of the library."""
+    statement = "import os, heimdall_apps; print(os.environ['ORT_DISABLE_TELEMETRY'])"
     done = subprocess.run([sys.executable, "-c", statement], check=True, capture_output=True, text=True, env=_nowhere())
     assert done.stdout.strip() == "1"
 

@@ -9,11 +9,11 @@ import threading
 import pytest
 import uvloop
 
-from worker import memory
+from worker.runtime import memory
 
 BATCHES = """
 import resource
-from worker.memory import tune_memory
+from worker.runtime.memory import tune_memory
 {setup}
 before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
 for _ in range(50):

@@ -15,12 +15,12 @@ import yaml
 from typer.testing import CliRunner
 
 import heimdall
-from heimdall.cli import app
-from heimdall.files.notes import LeftOut, merged_notes
-from heimdall.gateway import openapi
-from heimdall.gateway.query import JobQuery
-from heimdall.support import option
-from heimdall.support.message import Message, for_command, for_gateway
+from heimdall.errors import option
+from heimdall.errors.message import Message, for_command, for_gateway
+from heimdall.inputs.files.notes import LeftOut, merged_notes
+from heimdall_apps.cli.main import app
+from heimdall_apps.gateway import openapi
+from heimdall_apps.gateway.query import JobQuery
 from tests.promises.answers import CORPUS
 
 PACKAGE = Path(heimdall.__file__).parent
@@ -110,15 +110,15 @@ def test_library_spells_out_no_flag():
                     text = re.sub(r"`heimdall [^`]*`", "", node.value)
                     spelt.update((name, flag) for flag in re.findall(r"--[a-z][a-z-]+", text))
     assert spelt == {
-        ("calibration/position.py", "--at"),
-        ("calibration/position.py", "--freq"),
-        ("files/windows.py", "--window-ms"),
-        ("files/windows.py", "--windows-per-s"),
-        ("stamps/advice.py", "--time-sigma"),
-        ("steps/cut.py", "--window-ms"),
-        ("steps/read.py", "--arrivals"),
-        ("steps/read.py", "--each-capture"),
-        ("steps/read.py", "--job-id"),
+        ("inputs/calibration/position.py", "--at"),
+        ("inputs/calibration/position.py", "--freq"),
+        ("inputs/files/windows.py", "--window-ms"),
+        ("inputs/files/windows.py", "--windows-per-s"),
+        ("inputs/timestamps/diagnosis/advice.py", "--time-sigma"),
+        ("client/steps/cut.py", "--window-ms"),
+        ("client/steps/read.py", "--arrivals"),
+        ("client/steps/read.py", "--each-capture"),
+        ("client/steps/read.py", "--job-id"),
     }
 
 

@@ -13,13 +13,13 @@ import numpy as np
 import pytest
 
 import heimdall
-from heimdall.amqp.job_message import make_job
-from heimdall.locating.loading import contract_in
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.contract.inputs import ARRIVAL_COLUMNS, FEATURE_AXES, ColumnName
-from heimdall.model.model import Model
-from heimdall.model.outputs import read_outputs
-from heimdall.solver import BUILTIN
+from heimdall.client.transport.job_message import make_job
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.contract.inputs import ARRIVAL_COLUMNS, FEATURE_AXES, ColumnName
+from heimdall.inference.model.loading import contract_in
+from heimdall.inference.model.model import Model
+from heimdall.inference.model.outputs import read_outputs
 from tests.support.captures import simulated, windows
 from tests.support.graphs import contract, load, mask_input, mel_input
 from tests.support.runs import admitted, filled_runs

@@ -4,8 +4,8 @@ from contextlib import suppress
 
 import pytest
 
-from heimdall.amqp.watched import CLOSE_TIMEOUT_S
-from heimdall.support.tasks import cancel_all, shield
+from heimdall.infra.rabbitmq.watched import CLOSE_TIMEOUT_S
+from heimdall.infra.tasks import cancel_all, shield
 from worker import service
 
 

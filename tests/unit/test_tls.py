@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 
-from worker.tls import check_url
+from worker.config.tls import check_url
 
 
 @pytest.fixture

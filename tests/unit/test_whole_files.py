@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from heimdall.support.whole_files import write_whole
+from heimdall.infra.whole_files import write_whole
 
 WRITE = """
 import pathlib, sys
-from heimdall.support.whole_files import write_whole
+from heimdall.infra.whole_files import write_whole
 write_whole(pathlib.Path(sys.argv[1]), b"new" * 9)
 """
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount a file, or give it away")

@@ -12,14 +12,14 @@ import structlog
 from aio_pika.abc import AbstractChannel
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random_exponential
 
-from heimdall.amqp.connect import is_lost
-from heimdall.support.tasks import cancel_all
+from heimdall.infra.rabbitmq.connect import is_lost
+from heimdall.infra.tasks import cancel_all
 from worker.amqp.flow import Flow
-from worker.amqp.message import Message
 from worker.amqp.prefetch import MOST_CONSUMERS, RAISE_CONSUMER_LIMIT, too_few_consumers
+from worker.amqp.protocol.message import Message
 from worker.amqp.session import AmqpSession
 from worker.amqp.topology import DELIVERY_LIMIT, TopologyStep
-from worker.errors import Unavailable
+from worker.runtime.errors import Unavailable
 
 log = structlog.get_logger(__name__)
 

@@ -7,13 +7,13 @@ import aiormq.exceptions
 from pamqp.common import FieldTable
 from yarl import URL
 
-from heimdall.amqp.connect import is_lost, why_failed
-from heimdall.amqp.nodes import Rotation
-from heimdall.amqp.watched import JOBS_HEARTBEAT_S
+from heimdall.infra.rabbitmq.connect import is_lost, why_failed
+from heimdall.infra.rabbitmq.nodes import Rotation
+from heimdall.infra.rabbitmq.watched import JOBS_HEARTBEAT_S
 from heimdall.wire.urls import split_urls
-from worker.amqp.message import tolerate_bad_content
-from worker.amqp.stream import StreamConnection
-from worker.errors import Unavailable
+from worker.amqp.protocol.message import tolerate_bad_content
+from worker.amqp.protocol.stream import StreamConnection
+from worker.runtime.errors import Unavailable
 
 STEP_TIMEOUT_S: Final = 15.0
 _HEAD_START_S: Final = 3.0

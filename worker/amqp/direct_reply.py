@@ -14,9 +14,9 @@ from typing import Final
 import structlog
 from aiormq.exceptions import ConnectionInternalError
 
-from heimdall.amqp.connect import is_lost
-from worker.amqp.publishing import Publication
-from worker.amqp.stream import StreamConnection
+from heimdall.infra.rabbitmq.connect import is_lost
+from worker.amqp.protocol.publishing import Publication
+from worker.amqp.protocol.stream import StreamConnection
 
 log = structlog.get_logger(__name__)
 

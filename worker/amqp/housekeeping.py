@@ -14,7 +14,7 @@ import aiormq.exceptions
 import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 
-from heimdall.amqp.connect import is_interruption, why_lost
+from heimdall.infra.rabbitmq.connect import is_interruption, why_lost
 from worker.amqp.connect import STEP_TIMEOUT_S
 from worker.amqp.topology import OpenChannel, Topology, TopologyStep
 

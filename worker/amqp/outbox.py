@@ -15,10 +15,10 @@ from typing import Final
 
 import structlog
 
-from heimdall.support.tasks import cancel_all
-from worker.amqp.publishing import Confirm, Publication
+from heimdall.infra.tasks import cancel_all
+from worker.amqp.protocol.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession
-from worker.errors import Unavailable
+from worker.runtime.errors import Unavailable
 
 log = structlog.get_logger(__name__)
 

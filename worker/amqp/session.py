@@ -18,22 +18,22 @@ import aiormq.exceptions
 import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 
-from heimdall.amqp.connect import is_interruption, is_lost
-from heimdall.support.tasks import first_of, shield
+from heimdall.infra.rabbitmq.connect import is_interruption, is_lost
+from heimdall.infra.tasks import first_of, shield
 from worker.amqp.connect import STEP_TIMEOUT_S, connect, unavailable
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
-from worker.amqp.frames import DELIVER, ack_frame, requeue_frame
 from worker.amqp.housekeeping import Housekeeper
-from worker.amqp.ledger import AckLedger
-from worker.amqp.message import Message, read_delivery_frames
 from worker.amqp.prefetch import ERROR_PENALTY_S, MOST_CONSUMERS, Tier, consumer_limit_in, penalised_slots, tiers
-from worker.amqp.publishing import Confirm, Publication, Publisher
+from worker.amqp.protocol.frames import DELIVER, ack_frame, requeue_frame
+from worker.amqp.protocol.ledger import AckLedger
+from worker.amqp.protocol.message import Message, read_delivery_frames
+from worker.amqp.protocol.publishing import Confirm, Publication, Publisher
+from worker.amqp.protocol.stream import StreamConnection
 from worker.amqp.size_limit import USUAL_BYTES, SizeLimit
 from worker.amqp.spare_channels import NackRetry, Overflow, on_new_channel
-from worker.amqp.stream import StreamConnection
 from worker.amqp.topology import NO_QUEUE, Topology, prove_may_publish
-from worker.errors import Unavailable
+from worker.runtime.errors import Unavailable
 
 log = structlog.get_logger(__name__)
 

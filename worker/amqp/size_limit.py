@@ -11,7 +11,7 @@ from typing import Final
 from aio_pika.abc import AbstractConnection
 from aiormq.exceptions import ChannelPreconditionFailed
 
-from heimdall.support.tasks import shield
+from heimdall.infra.tasks import shield
 from worker.amqp.topology import NO_QUEUE
 
 USUAL_BYTES: Final = 32 * 1024
@@ -38,7 +38,7 @@ class SizeLimit:
         """Return the broker's limit if a body of this size exceeds it, and None otherwise.
 
         Raises:
-            An error for which `heimdall.amqp.connect.is_lost` is true.
+            An error for which `heimdall.infra.rabbitmq.connect.is_lost` is true.
         """
         while size_bytes > self.accepted_bytes and not self._is_exact:
             if self._probing is None or self._probing.done():

@@ -16,9 +16,9 @@ from aiormq.abc import AbstractChannel
 from aiormq.exceptions import DeliveryError
 from pamqp.commands import Basic
 
-from heimdall.support.tasks import shield
-from worker.amqp.publishing import DELIVERY_MODE, WINDOW, Confirm, Publication, fitted, max_payload
-from worker.amqp.stream import StreamConnection
+from heimdall.infra.tasks import shield
+from worker.amqp.protocol.publishing import DELIVERY_MODE, WINDOW, Confirm, Publication, fitted, max_payload
+from worker.amqp.protocol.stream import StreamConnection
 from worker.amqp.topology import DEAD
 
 PATIENCE_S: Final = 3.0
@@ -52,7 +52,7 @@ class Overflow:
         """Publish one message, and wait for its confirm.
 
         Raises:
-            An error for which `heimdall.amqp.connect.is_lost` is true.
+            An error for which `heimdall.infra.rabbitmq.connect.is_lost` is true.
         """
         await self._room.acquire()
         try:
@@ -100,7 +100,7 @@ class NackRetry:
         """Retry the nacked messages on fresh channels, and update `confirms` in place for each success.
 
         Raises:
-            An error for which `heimdall.amqp.connect.is_lost` is true.
+            An error for which `heimdall.infra.rabbitmq.connect.is_lost` is true.
         """
         if Confirm.REFUSED not in confirms or not (time.monotonic() < self._until or self._has_succeeded):
             return

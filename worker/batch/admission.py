@@ -10,13 +10,13 @@ from dataclasses import replace
 import structlog
 from blake3 import blake3
 
-from heimdall.jobs.digests import digest_with, input_digest
-from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import JobDataset
-from heimdall.jobs.records import record
-from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
-from heimdall.locating.runs import Sample, StepTimes, samples_of
-from heimdall.support.job_errors import InternalError, JobError, TooLarge
+from heimdall.errors.jobs import InternalError, JobError, TooLarge
+from heimdall.inference.fixes import JobIdentity, JobSpec, LocatedSample
+from heimdall.inference.parsing.digests import digest_with, input_digest
+from heimdall.inference.parsing.reading import read_json, read_sigmf
+from heimdall.inference.parsing.recording import JobDataset
+from heimdall.inference.parsing.records import record
+from heimdall.inference.runs import Sample, StepTimes, samples_of
 from heimdall.wire.claim import claimed_digest
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.batch.further_faults import with_further_faults

@@ -9,15 +9,15 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from heimdall.locating.fixes import LocatedSample, RawOutput
-from heimdall.locating.runs import Run, Sample
-from heimdall.model.features import row_digest
-from heimdall.model.receiver_rows import ReceiverRows
-from heimdall.support.job_errors import InferenceFailed
+from heimdall.errors.jobs import InferenceFailed
+from heimdall.inference.features.receiver_rows import ReceiverRows
+from heimdall.inference.features.tensors import row_digest
+from heimdall.inference.fixes import LocatedSample, RawOutput
+from heimdall.inference.runs import Run, Sample
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
-from worker.batch.cost_model import RunCost
 from worker.batch.plan import PlannedRun
+from worker.batch.scheduling.cost_model import RunCost
 from worker.batch.threads import SMALL_IQ, SMALL_RUN_S, Runner, all_of
 from worker.rollout.versions import ModelVersion
 from worker.store.cache import FrontEntry, OutputCache, row_key

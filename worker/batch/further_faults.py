@@ -9,9 +9,9 @@ from typing import Any
 
 import orjson
 
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.requirements import frequency_faults, rate_faults, receiver_faults
-from heimdall.support.job_errors import JobError, MalformedMetadata, TooLarge
+from heimdall.errors.jobs import JobError, MalformedMetadata, TooLarge
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.model.requirements import frequency_faults, rate_faults, receiver_faults
 from heimdall.wire.forms import example
 from heimdall.wire.problems import ProblemError
 from heimdall.wire.sigmf import EXTENSION_NAME, Datatype, DatatypeError

@@ -7,11 +7,11 @@ from typing import Final
 
 import structlog
 
-from worker.amqp.message import Message
+from worker.amqp.protocol.message import Message
 from worker.amqp.session import AmqpSession
-from worker.batch.batcher import MicroBatcher, ProgressTimes
-from worker.batch.lanes import Batch, Ticket
 from worker.batch.plan import BatchPolicy
+from worker.batch.scheduling.batcher import MicroBatcher, ProgressTimes
+from worker.batch.scheduling.lanes import Batch, Ticket
 from worker.jobs.claims import Claims
 from worker.jobs.delivery import Delivery, read_delivery
 from worker.telemetry.metrics import Metrics

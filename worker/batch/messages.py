@@ -14,14 +14,14 @@ from typing import Any, Final
 import orjson
 import pamqp.encode
 
-from heimdall.support.job_errors import TooLarge
+from heimdall.errors.jobs import TooLarge
 from heimdall.wire import events
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.context import CONTEXT_HEADER, MAX_CONTEXT_BYTES
 from heimdall.wire.job import JOB_HEADERS, MAX_SESSION_ID, MAX_SIGMF_HEADER_BYTES
 from heimdall.wire.problems import Disposition, ErrorCode, ProblemError, error_row
 from heimdall.wire.time import format_datetime_ns
-from worker.amqp.publishing import Publication
+from worker.amqp.protocol.publishing import Publication
 from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY, TOO_LARGE_ROUTING_KEY
 from worker.batch.answers import Answer, Outcome, error_answer
 from worker.jobs.delivery import Delivery

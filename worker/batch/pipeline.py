@@ -23,8 +23,8 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from heimdall.support.job_errors import CrashesWorker, JobError
-from heimdall.support.tasks import first_of
+from heimdall.errors.jobs import CrashesWorker, JobError
+from heimdall.infra.tasks import first_of
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, job_error, refuse
 from worker.batch.answers import (
@@ -36,20 +36,20 @@ from worker.batch.answers import (
     refusal_answer,
     stored_answer,
 )
-from worker.batch.batcher import ProgressTimes
-from worker.batch.canary import Canary, CanaryFallback
-from worker.batch.cost_model import RunCost
 from worker.batch.executor import BatchOutputs, Executor
-from worker.batch.lanes import Batch
+from worker.batch.fallback.canary import Canary, CanaryFallback
+from worker.batch.fallback.version_monitor import VersionAtFault, VersionMonitor
 from worker.batch.plan import ComputeLimits, JobGroup, plan
+from worker.batch.scheduling.batcher import ProgressTimes
+from worker.batch.scheduling.cost_model import RunCost
+from worker.batch.scheduling.lanes import Batch
 from worker.batch.settle import Settler
 from worker.batch.threads import SMALL_BYTES, SMALL_SAMPLES, LowPriority, Runner, Stage, all_of
-from worker.batch.version_monitor import VersionAtFault, VersionMonitor
-from worker.errors import Unavailable
 from worker.jobs.delivery import Delivery
 from worker.jobs.memory_budget import MemoryBudget
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models, ModelVersion
+from worker.runtime.errors import Unavailable
 from worker.store.cache import OutputCache
 from worker.telemetry import tracing
 from worker.telemetry.metrics import Metrics

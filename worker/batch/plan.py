@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
-from heimdall.jobs.records import record
-from heimdall.locating.runs import Sample, split
-from heimdall.support.job_errors import TooLarge
+from heimdall.errors.jobs import TooLarge
+from heimdall.inference.parsing.records import record
+from heimdall.inference.runs import Sample, split
 from worker.batch.admission import AdmittedJob
 from worker.rollout.versions import ModelVersion
 

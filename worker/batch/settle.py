@@ -14,14 +14,14 @@ from operator import not_
 
 import structlog
 
-from heimdall.geo.ellipse import sigma_area_m2
-from heimdall.locating.fixes import LocatedSample
-from heimdall.locating.results import STEPS
-from heimdall.support.job_errors import QuotaExceeded, TooLarge
+from heimdall.errors.jobs import QuotaExceeded, TooLarge
+from heimdall.inference.fixes import LocatedSample
+from heimdall.inference.results import STEPS
+from heimdall.numerics.geo.ellipse import sigma_area_m2
 from heimdall.wire.problems import QUIET_CHANNEL
 from worker.amqp.dead_letters import DeadLetter, DeadLetterSender
 from worker.amqp.outbox import Outbox
-from worker.amqp.publishing import Confirm, Publication
+from worker.amqp.protocol.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession
 from worker.batch.answers import Answer, ComputedJob, error_answer, stored_answer
 from worker.batch.messages import dead_letter, event_publications, is_dead, is_news, reply, too_large_reply

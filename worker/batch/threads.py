@@ -15,8 +15,8 @@ from functools import partial
 from itertools import groupby
 from typing import Final
 
-from heimdall.locating.runs import split
-from heimdall.model.session import Interrupter
+from heimdall.inference.model.session import Interrupter
+from heimdall.inference.runs import split
 
 SMALL_BYTES: Final = 1 << 20
 """Maximum number of bytes that are hashed and parsed in one step on the event loop."""

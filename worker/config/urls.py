@@ -3,9 +3,9 @@
 import re
 from typing import Final
 
-from heimdall.store.client import connect
+from heimdall.infra.redis.client import connect
 from heimdall.wire.urls import parse_redis_url, parse_url, redis_address, split_urls
-from worker.tls import check_url
+from worker.config.tls import check_url
 
 # URIs that MLflow's client accepts for both tracking and registry. It also accepts bare paths, and so would take a host
 # without `http://` for a folder.

@@ -10,10 +10,10 @@ import structlog
 from heimdall.errors import reason_of
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import Answer, ComputedJob
-from worker.feedback.examiner import Examiner
 from worker.feedback.keeper import Keeper
 from worker.feedback.kept import KeptJob
-from worker.feedback.receivers import ReceiverHealth
+from worker.feedback.receivers.health import ReceiverHealth
+from worker.feedback.trial.examiner import Examiner
 from worker.feedback.truths import Truths, states_truth, truths_of
 
 log = structlog.get_logger(__name__)

@@ -13,7 +13,7 @@ from typing import Final
 
 import structlog
 
-from heimdall.support.whole_files import write_whole
+from heimdall.infra.whole_files import write_whole
 from worker.feedback.kept import JOB_BYTES, KeptJob, dataset_bytes
 from worker.jobs.claim_stores import FILE, S3Store, plain_url
 from worker.telemetry.metrics import Metrics

@@ -7,8 +7,8 @@ import numpy as np
 import orjson
 from blake3 import blake3
 
-from heimdall.iq import CF32_BYTES
-from heimdall.jobs.recording import JobDataset
+from heimdall.inference.parsing.recording import JobDataset
+from heimdall.inputs.job.iq import CF32_BYTES
 from heimdall.wire.labels import BLOCK, KEPT, KEPT_VERSION, TRUTH, TRUTH_SIGMA, WITHIN
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns

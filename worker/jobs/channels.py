@@ -16,9 +16,7 @@ from numpy.lib import format as npy
 from numpy.typing import NDArray
 from pydantic import ValidationError
 
-from heimdall.dsp.datatypes import decode_into
-from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
-from heimdall.support.job_errors import (
+from heimdall.errors.jobs import (
     JobError,
     MalformedIq,
     MalformedMetadata,
@@ -26,6 +24,8 @@ from heimdall.support.job_errors import (
     TooLarge,
     UnsupportedDatatype,
 )
+from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.signal.datatypes import decode_into
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import Datatype, DatatypeError
 

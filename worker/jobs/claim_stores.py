@@ -20,7 +20,7 @@ from threading import Lock
 from typing import Any, Final, Protocol
 from urllib.parse import unquote
 
-from heimdall.support.job_errors import ClaimMismatch, ClaimMissing, ClaimRefused, ClaimUnavailable
+from heimdall.errors.jobs import ClaimMismatch, ClaimMissing, ClaimRefused, ClaimUnavailable
 from heimdall.wire.claim import Claim
 
 CHUNK_BYTES: Final = 256 * 1024

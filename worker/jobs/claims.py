@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import structlog
 
-from heimdall.support.job_errors import (
+from heimdall.errors.jobs import (
     ClaimMissing,
     ClaimRefused,
     ClaimUnavailable,
@@ -29,7 +29,7 @@ from heimdall.support.job_errors import (
     MalformedEnvelope,
     TooLarge,
 )
-from heimdall.support.tasks import shield
+from heimdall.infra.tasks import shield
 from heimdall.wire.claim import Claim, ClaimHeader, claims_of
 from heimdall.wire.job import SIGMF_CONTENT_TYPE
 from heimdall.wire.problems import ProblemError

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from pydantic import TypeAdapter, ValidationError
 
-from heimdall.jobs.reading import NO_SIGMF_HEADER, SIGMF_INSTEAD_OF_JSON
-from heimdall.jobs.records import record
-from heimdall.support.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
+from heimdall.errors.jobs import Expired, JobError, MalformedEnvelope, TooLarge
+from heimdall.inference.parsing.reading import NO_SIGMF_HEADER, SIGMF_INSTEAD_OF_JSON
+from heimdall.inference.parsing.records import record
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.context import CONTEXT_HEADER
 from heimdall.wire.control import Overload
@@ -31,7 +31,7 @@ from heimdall.wire.job import (
 from heimdall.wire.labels import TRUTH_SIGMA_HEADER
 from heimdall.wire.problems import ProblemError
 from heimdall.wire.time import format_datetime_ns
-from worker.amqp.message import UNREADABLE, Message
+from worker.amqp.protocol.message import UNREADABLE, Message
 from worker.amqp.session import AmqpSession
 from worker.jobs.channels import Fetched
 from worker.jobs.encoding import PLAIN, TYPES, decode_body, encoding_of, media_type

@@ -4,7 +4,7 @@ import re
 import zlib
 from typing import Final
 
-from heimdall.support.job_errors import MalformedEnvelope, TooLarge
+from heimdall.errors.jobs import MalformedEnvelope, TooLarge
 from heimdall.wire.job import JSON_CONTENT_TYPE, SIGMF_CONTENT_TYPE
 from heimdall.wire.problems import ProblemError
 

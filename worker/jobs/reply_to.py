@@ -3,9 +3,9 @@
 import re
 from typing import Final
 
-from heimdall.support.job_errors import MalformedEnvelope
+from heimdall.errors.jobs import MalformedEnvelope
 from worker.amqp.direct_reply import DIRECT, node_of
-from worker.amqp.publishing import Publication
+from worker.amqp.protocol.publishing import Publication
 
 _BROKER_NAMED: Final = re.compile(r"amq\.(?:gen|dyn)-[\x21-\x7e]{1,200}", re.ASCII)
 _NAME: Final = re.compile(r"[^.]+")

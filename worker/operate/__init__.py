@@ -1,1 +1,1 @@
-"""The operator's interface to a worker: control commands, health checks and HTTP endpoints."""
+"""The operator's interface to a worker: control commands, health checks, HTTP endpoints, and several processes."""

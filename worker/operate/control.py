@@ -13,7 +13,7 @@ from aio_pika.abc import AbstractChannel, AbstractIncomingMessage, AbstractQueue
 from pydantic import ValidationError
 
 from heimdall.errors import HeimdallError
-from heimdall.support.tasks import shield
+from heimdall.infra.tasks import shield
 from heimdall.wire.control import (
     ALL_WORKERS,
     COMMAND,
@@ -33,13 +33,13 @@ from heimdall.wire.control import (
 )
 from heimdall.wire.validation import explain
 from worker.amqp.connect import STEP_TIMEOUT_S
-from worker.amqp.publishing import Confirm
+from worker.amqp.protocol.publishing import Confirm
 from worker.amqp.session import AmqpSession
 from worker.amqp.topology import TopologyStep, binding_step
-from worker.errors import Unavailable
 from worker.jobs.reply_to import refuse_reply_to, reply_publication
 from worker.operate.operations import Operations
 from worker.rollout.versions import Models
+from worker.runtime.errors import Unavailable
 from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)

@@ -13,7 +13,7 @@ import structlog
 from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST
 
-from worker.errors import SettingRefused, Unavailable
+from worker.runtime.errors import SettingRefused, Unavailable
 
 log = structlog.get_logger(__name__)
 

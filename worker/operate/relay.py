@@ -12,7 +12,7 @@ import structlog
 from pydantic import ValidationError
 
 from heimdall.errors import HeimdallError
-from heimdall.store.client import FAILURES
+from heimdall.infra.redis.client import FAILURES
 from heimdall.wire.control import Rollback
 from worker.operate.health import Readiness
 from worker.rollout.swap import Swapper

@@ -18,11 +18,13 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 from scipy.special import chdtrc
 
-from heimdall.geo.ellipse import sigma_area_m2
-from heimdall.geo.paths import earth_centred_m
-from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.model.outputs import Estimate
+from heimdall.inference.model.outputs import Estimate
+from heimdall.numerics.geo.ellipse import sigma_area_m2
+from heimdall.numerics.geo.paths import earth_centred_m
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 
+WIDER: Final = 2.0
+"""Largest factor by which the ellipses of two versions may differ in width, for one to replace the other."""
 CONTRADICTION_SIGMAS: Final = math.sqrt(-2 * math.log(0.001))
 """Offset in combined sigmas (3.7) beyond which two fixes contradict each other."""
 PLACE_SIGMAS: Final = 1.5

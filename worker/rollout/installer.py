@@ -7,8 +7,8 @@ import structlog
 
 from heimdall.errors import HeimdallError, ModelRejected
 from worker.rollout.failures import FailedVersions
+from worker.rollout.load.version_source import VersionSource
 from worker.rollout.plan import Rollout, VersionRecord, describe
-from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models, ModelVersion
 
 log = structlog.get_logger(__name__)

@@ -12,7 +12,7 @@ import onnx
 from google.protobuf.message import DecodeError, EncodeError, Message
 from numpy import dtype
 
-from heimdall.model.graph import Size, Tensor
+from heimdall.inference.model.graph import Size, Tensor
 
 _DEFAULT_DOMAINS: Final = ("", "ai.onnx")
 

@@ -8,11 +8,11 @@ import asyncio
 import structlog
 
 from heimdall.errors import HeimdallError
-from worker.errors import Unavailable
 from worker.rollout.installer import Installer
+from worker.rollout.load.version_source import VersionSource
 from worker.rollout.plan import PRODUCTION, RegistryView, Rollout, VersionRecord, planned_parts, version_before
-from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models
+from worker.runtime.errors import Unavailable
 
 log = structlog.get_logger(__name__)
 

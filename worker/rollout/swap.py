@@ -15,9 +15,9 @@ from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
 
 from heimdall.errors import HeimdallError, ModelRejected
 from heimdall.wire.control import Rollback
-from worker.errors import Unavailable
 from worker.rollout.failures import FailedVersions
 from worker.rollout.installer import Installer, Refused
+from worker.rollout.load.version_source import VersionSource
 from worker.rollout.plan import (
     FAILED_TAG,
     LOADED_TAG,
@@ -32,8 +32,8 @@ from worker.rollout.plan import (
     version_before,
 )
 from worker.rollout.start_up import StartUp
-from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models, ModelVersion
+from worker.runtime.errors import Unavailable
 from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from heimdall.errors import ModelRejected
-from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
+from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.plan import VersionRecord
 
 OVERRIDDEN_NAME: Final = "embedded-contract.json"

@@ -1,1 +1,1 @@
-"""Redis: stored outcomes and their quotas, cached model outputs, trial records, and the fleet's figures."""
+"""Redis: stored outcomes and their quotas, cached model outputs, and the fleet's figures."""

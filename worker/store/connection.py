@@ -29,9 +29,9 @@ from tenacity import (
     wait_exponential_jitter,
 )
 
-from heimdall.store.client import FAILURES, RedisClient
-from heimdall.support.connection_advice import explain
-from worker.errors import Unavailable
+from heimdall.infra.connection_advice import explain
+from heimdall.infra.redis.client import FAILURES, RedisClient
+from worker.runtime.errors import Unavailable
 
 log = structlog.get_logger(__name__)
 

@@ -8,8 +8,8 @@ import asyncio
 from secrets import token_hex
 from typing import Final
 
-from heimdall.store.client import FAILURES, RedisClient
-from heimdall.support.tasks import shield
+from heimdall.infra.redis.client import FAILURES, RedisClient
+from heimdall.infra.tasks import shield
 
 _KEY_PREFIX: Final = "heimdall:probe:marker:1:"
 """The trailing number is the format version. Workers of every release may write under `heimdall:probe:`."""

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import orjson
 import structlog
 
-from heimdall.store.client import FAILURES
+from heimdall.infra.redis.client import FAILURES
 from heimdall.wire.recent import INDEX_KEY_PREFIX, list_name
 from worker.store.connection import StoreConnection
 

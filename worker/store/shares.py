@@ -36,7 +36,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from heimdall.store.client import FAILURES
+from heimdall.infra.redis.client import FAILURES
 from heimdall.wire.result import RESULT_KEY_PREFIX
 from worker.store.connection import StoreConnection
 from worker.store.lifetimes import LifetimeReport

@@ -1,7 +1,7 @@
 """The worker's Prometheus metrics.
 
-Labels must have low cardinality, so never label by job or session. `worker.feedback.receivers` bounds the number of
-receivers. A model version's series are removed when it is retired.
+Labels must have low cardinality, so never label by job or session. `worker.feedback.receivers.health` bounds the number
+of receivers. A model version's series are removed when it is retired.
 
 The `heimdall_*` metrics use base units. The attributes that start with `up_` (for "upstream") repeat some values under
 the names that existing dashboards of the Heimdall system use.

@@ -8,8 +8,8 @@ import numpy as np
 
 from bench.accuracy.band.scenes import Channel, Setting, simulate
 from bench.accuracy.band.scoring import FOUND_WITHIN_M, Match, error_when_told_m, match
-from heimdall.band.transmitters import LocatedTransmitter
-from heimdall.local import locate_all
+from heimdall.client.band.transmitters import LocatedTransmitter
+from heimdall.client.local import locate_all
 
 _RECORDINGS: Final = ((240e3, 6.0), (240e3, 6.0), (2.4e6, 2.0))
 _CHANNELS: Final[tuple[Channel, ...]] = ("direct", "echoes", "direct", "fading", "direct")

@@ -33,7 +33,17 @@ def main(argv: Sequence[str] | None = None) -> None:
         meta, page = Path(name, "band.sigmf-meta"), Path(name, "band.html")
         meta.write_bytes(orjson.dumps(capture.metadata()))
         meta.with_suffix(".sigmf-data").write_bytes(capture.body())
-        command = [sys.executable, "-m", "heimdall.cli", "locate", "--local", "--all", "--map", str(page), str(meta)]
+        command = [
+            sys.executable,
+            "-m",
+            "heimdall_apps.cli",
+            "locate",
+            "--local",
+            "--all",
+            "--map",
+            str(page),
+            str(meta),
+        ]
         subprocess.run(command, check=True)
         emulate(driver, _WIDTH, _WIDTH)
         driver.get(page.as_uri())

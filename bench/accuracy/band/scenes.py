@@ -13,11 +13,11 @@ import scipy.fft
 from scipy.ndimage import uniform_filter1d
 
 from bench.accuracy.band.stations import Span, Station, stations
-from heimdall.capture import Capture
-from heimdall.geo.paths import travel_time_s
-from heimdall.geo.wgs84 import enu_to_wgs84
-from heimdall.iq import encode
-from heimdall.receivers.listed import receiver
+from heimdall.inputs.job.capture import Capture
+from heimdall.inputs.job.iq import encode
+from heimdall.inputs.receivers.listed import receiver
+from heimdall.numerics.geo.paths import travel_time_s
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84
 from heimdall.simulation.network import Array
 from heimdall.simulation.waveforms import Signal, phasor
 

@@ -8,12 +8,12 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from bench.accuracy.band.scenes import Placed, Scene
-from heimdall.band.emission import shared
-from heimdall.band.transmitters import LocatedTransmitter
+from heimdall.client.band.emission import shared
+from heimdall.client.band.transmitters import LocatedTransmitter
+from heimdall.client.local import locate
 from heimdall.errors import LocalizationError
-from heimdall.geo.ellipse import chi_square_scale
-from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.local import locate
+from heimdall.numerics.geo.ellipse import chi_square_scale
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.simulation.network import Array
 from heimdall.wire.result import LocalizationResult
 from heimdall.wire.transmitter import Transmitter

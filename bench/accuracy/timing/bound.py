@@ -9,8 +9,8 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.dsp.arrival.bins import arrival_window
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.numerics.arrival.bins import arrival_window
+from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.simulation.network import Array, Network
 from heimdall.simulation.propagation import distances_m, thermal_noise_dbm
 from heimdall.simulation.scenes import FreshScene

@@ -3,8 +3,8 @@
 from typing import Any
 
 from examples.timing.model_file import timing
+from heimdall.inference.builtin import solver
 from heimdall.simulation.network import Network
-from heimdall.solver import solver
 
 
 def markdown(network: Network, figures: dict[str, Any]) -> str:

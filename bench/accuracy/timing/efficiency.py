@@ -19,7 +19,7 @@ from scipy.signal import periodogram
 
 import heimdall
 from bench.accuracy.timing import bound
-from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.simulation import accuracy, waveforms
 from heimdall.simulation.network import Array
 from heimdall.simulation.situations import SimulatedCapture, Situation, simulate

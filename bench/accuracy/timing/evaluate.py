@@ -26,12 +26,13 @@ from bench.accuracy.timing.faults import FAULTS, Fault, clocks
 from bench.accuracy.timing.locating import Answers, load, locate
 from deploy.local.command import run_command
 from examples.demo import locate_all, register_demo_model
-from heimdall.geo.wgs84 import geodesic_distance_m
-from heimdall.model.model import Model
+from heimdall.inference.model.model import Model
+from heimdall.numerics.geo.wgs84 import geodesic_distance_m
 from heimdall.simulation.network import NETWORKS, Array, Network
 from heimdall.simulation.scenes import FreshScene, fresh_draws, fresh_scenes
 from heimdall.simulation.simulator import Conditions
-from worker.stack import ServiceProcess, Stack
+from heimdall_apps.stack.service import ServiceProcess
+from heimdall_apps.stack.stack import Stack
 
 MODELS: Final = Path(__file__).parents[3] / "examples/models"
 SCENES: Final = 1_000

@@ -8,15 +8,15 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.geo.ellipse import chi_square_scale
-from heimdall.geo.receiver_geometry import dilution, directions
-from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.jobs.reading import read_sigmf
-from heimdall.model.contract.document import METADATA_KEY, ModelContract
-from heimdall.model.measurements import Measurements
-from heimdall.model.model import Model
-from heimdall.model.outputs import Estimate
-from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.inference.contract.document import METADATA_KEY, ModelContract
+from heimdall.inference.features.measurements import Measurements
+from heimdall.inference.model.model import Model
+from heimdall.inference.model.outputs import Estimate
+from heimdall.inference.model.session import OnnxSession, SessionOptions
+from heimdall.inference.parsing.reading import read_sigmf
+from heimdall.numerics.geo.ellipse import chi_square_scale
+from heimdall.numerics.geo.receiver_geometry import dilution, directions
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.simulation.network import Array
 from heimdall.simulation.scenes import FreshScene
 

@@ -7,9 +7,9 @@ from typing import Final
 import numpy as np
 
 from heimdall import Arrivals, Capture
-from heimdall.geo.paths import METRES_PER_NS
-from heimdall.geo.sites import coordinates_of
-from heimdall.geo.wgs84 import destination, geodesic_distance_m
+from heimdall.numerics.geo.paths import METRES_PER_NS
+from heimdall.numerics.geo.sites import coordinates_of
+from heimdall.numerics.geo.wgs84 import destination, geodesic_distance_m
 from heimdall.simulation.network import Array
 from heimdall.simulation.situations import SimulatedCapture
 from heimdall.wire.geo import Point, Receiver

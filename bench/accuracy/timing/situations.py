@@ -21,7 +21,7 @@ import scipy.fft
 
 import heimdall
 from bench.accuracy.timing import mistakes
-from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.simulation import accidents, accuracy, waveforms
 from heimdall.simulation.situations import SimulatedCapture, Situation, simulate
 from heimdall.wire.job import Arrival

@@ -27,7 +27,7 @@ from deploy.local.matrix.rows import (
     chosen,
     steps,
 )
-from worker.stack.errors import LocalStackError
+from heimdall_apps.stack.errors import LocalStackError
 
 _KEPT: Final = ROOT / OUT
 _REPORTS: Final = {"test": TEST_REPORT, "amqp10": AMQP10_REPORT, "cluster": CLUSTER_REPORT}

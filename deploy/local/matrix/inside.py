@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from worker.stack.errors import LocalStackError
-from worker.stack.process import OwnedProcess
+from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.process import OwnedProcess
 
 _SCRIPT: Final = Path(__file__).with_name("enter.sh")
 _NAMESPACES: Final = ("unshare", "--mount", "--pid", "--fork", "--kill-child=KILL")

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from worker.stack import store
-from worker.stack.errors import LocalStackError
+from heimdall_apps.stack import store
+from heimdall_apps.stack.errors import LocalStackError
 
 STEPS: Final = ("demo", "test", "amqp10", "cluster")
 OUT: Final = "out/matrix"

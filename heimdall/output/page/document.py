@@ -11,6 +11,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
+from heimdall.infra.whole_files import write_whole
 from heimdall.output.entries import Entry, Failed, Found, Mark
 from heimdall.output.event_data import fix_rows, format_track, largest_ellipse, problem_lines
 from heimdall.output.page.maps import Overview, fix_maps
@@ -20,7 +21,6 @@ from heimdall.output.page.title import Title
 from heimdall.output.places import whereabouts
 from heimdall.output.swapped import swap_hint
 from heimdall.output.wording import doubts, format_capture, format_length, format_level, format_position
-from heimdall.support.whole_files import write_whole
 from heimdall.wire.result import MeasuredArrival
 from heimdall.wire.time import parse_datetime_ns
 

@@ -13,7 +13,7 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
-from heimdall.capture import Capture
+from heimdall.inputs.job.capture import Capture
 from heimdall.output.places import Array
 from heimdall.wire.result import MeasuredArrival, Signal
 

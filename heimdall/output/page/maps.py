@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import ArrayLike
 
-from heimdall.geo.paths import travel_time_s
+from heimdall.numerics.geo.paths import travel_time_s
 from heimdall.output.entries import Found, Mark
 from heimdall.output.event_data import Receivers, ellipse_ring, format_motion, largest_ellipse, moved, receivers_of
 from heimdall.output.page.regions import regions_of

@@ -5,8 +5,8 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.capture import Capture
-from heimdall.geo.paths import travel_time_s
+from heimdall.inputs.job.capture import Capture
+from heimdall.numerics.geo.paths import travel_time_s
 from heimdall.output.entries import Found
 from heimdall.output.page.chart import Chart, Range
 from heimdall.output.page.evidence import Correlation, PairSearch, correlations, spectrogram

@@ -11,12 +11,12 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.geo.ellipse import chi_square_scale
-from heimdall.geo.paths import MEAN_RADIUS_M, METRES_PER_NS
-from heimdall.geo.range_fit import Ranges
-from heimdall.geo.sites import coordinates_of
-from heimdall.geo.wgs84 import destination, wgs84_to_enu
-from heimdall.model.propagation import MAX_PRIOR_M, PRIOR_RADII, REFLECTION_M, WITHIN_DEGREES
+from heimdall.inference.features.propagation import MAX_PRIOR_M, PRIOR_RADII, REFLECTION_M, WITHIN_DEGREES
+from heimdall.numerics.geo.ellipse import chi_square_scale
+from heimdall.numerics.geo.paths import MEAN_RADIUS_M, METRES_PER_NS
+from heimdall.numerics.geo.range_fit import Ranges
+from heimdall.numerics.geo.sites import coordinates_of
+from heimdall.numerics.geo.wgs84 import destination, wgs84_to_enu
 from heimdall.output.event_data import ellipse_at, ellipse_ring, moved
 from heimdall.output.page.svg_map import crossings
 from heimdall.output.places import Array

@@ -9,7 +9,7 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from heimdall.geo.paths import MEAN_RADIUS_M
+from heimdall.numerics.geo.paths import MEAN_RADIUS_M
 from heimdall.output.places import Array, Position, nearest_town, surface, towns, world
 from heimdall.wire.text import printable
 

@@ -8,10 +8,10 @@ from typing import Final
 
 import trustme
 
+from heimdall_apps.stack.broker import BrokerServer, rabbitmq
+from heimdall_apps.stack.ports import PortLease
 from tests.chaos.workers import Worker, wait_for
 from tests.chaos.world import World
-from worker.stack import BrokerServer, rabbitmq
-from worker.stack.ports import PortLease
 
 PASSWORD: Final = "not-the-password"
 _LIVE_S: Final = 90.0

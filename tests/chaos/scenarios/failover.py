@@ -7,12 +7,12 @@ from urllib.parse import urlsplit
 
 import redis
 
+from heimdall_apps.stack.store import RedisServer
+from heimdall_apps.stack.store import redis as redis_server
 from tests.chaos.passages import through
 from tests.chaos.scenarios.broker_faults import check_no_dead_task
 from tests.chaos.workers import Worker, wait_for
 from tests.chaos.world import World
-from worker.stack import RedisServer
-from worker.stack import redis as redis_server
 
 _READY_S: Final = 20.0
 _SYNCED_S: Final = 20.0

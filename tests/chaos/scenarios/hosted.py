@@ -6,12 +6,12 @@ from collections import Counter
 from typing import Final
 
 import heimdall
+from heimdall_apps.stack.broker import rabbitmq
 from tests.chaos.scenarios.slow_parts import PROMISED_S, Callers, p95
 from tests.chaos.workers import wait_for
 from tests.chaos.world import World
 from tests.support.models import SAMPLE_RATE, tone
 from worker.amqp.dead_letters import PATIENCE_S
-from worker.stack import rabbitmq
 
 _LIMITS: Final = {"max_message_size": "524288"}
 _POLICY: Final = {"max-length": 8_000_000, "overflow": "reject-publish"}

@@ -13,13 +13,13 @@ import orjson
 import redis
 
 from heimdall.wire.result import RESULT_KEY_PREFIX
+from heimdall_apps.stack.process import OwnedProcess
+from heimdall_apps.stack.store import redis as redis_server
 from tests.chaos import journal
 from tests.chaos.rogue import SAMPLES
 from tests.chaos.scenarios.broker_faults import MIB, check_no_dead_task
 from tests.chaos.workers import Worker, wait_for
 from tests.chaos.world import World
-from worker.stack import redis as redis_server
-from worker.stack.process import OwnedProcess
 
 MAX_WAIT_S: Final = 2.0
 _BUDGET: Final = 64 * MIB

@@ -3,12 +3,12 @@
 from typing import Final
 from urllib.parse import urlsplit, urlunsplit
 
+from heimdall_apps.stack.broker import rabbitmq
 from tests.chaos.passages import through
 from tests.chaos.scenarios.broker_faults import check_no_dead_task
 from tests.chaos.scenarios.hostile import rogue
 from tests.chaos.workers import wait_for
 from tests.chaos.world import World
-from worker.stack import rabbitmq
 
 _READY_S: Final = 30.0
 _TIMEOUT_MS: Final = 3000

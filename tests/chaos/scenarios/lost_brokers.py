@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 import heimdall
-from heimdall.commands.common.messages import silence_amqp
+from heimdall_apps.cli.console.messages import silence_amqp
 from tests.chaos import cluster
 from tests.chaos.broker_side import JOBS
 from tests.chaos.cluster import Cluster, Member

@@ -21,7 +21,7 @@ _BACK_S: Final = 300.0
 _RECENT_S: Final = 3.0
 _STORED: Final = """
 import asyncio, json, os, sys
-from heimdall.outcomes import Outcomes
+from heimdall.client.outcomes import Outcomes
 
 async def main():
     async with Outcomes(os.environ["HEIMDALL_REDIS_URL"]) as outcomes:

@@ -7,13 +7,13 @@ from typing import Final
 
 import redis
 
+from heimdall_apps.stack.store import RedisServer
 from tests.chaos.passages import through
 from tests.chaos.proxy import Proxy
 from tests.chaos.scenarios.broker_faults import check_no_dead_task
 from tests.chaos.workers import Worker, frozen
 from tests.chaos.world import World
 from tests.support.secured import shipped_redis, with_login
-from worker.stack import RedisServer
 
 PAUSED_S: Final = 20.0
 _SLOW_S: Final = 0.3

@@ -7,7 +7,7 @@ from typing import Final
 import onnx
 from mlflow.tracking import MlflowClient
 
-from heimdall.model.files import file_digest
+from heimdall.inference.model.files import file_digest
 from tests.chaos import broker_side
 from tests.chaos.scenarios.broker_faults import MAX_GROWTH_MIB, MIB, check_no_dead_task
 from tests.chaos.scenarios.registry_faults import small_disk

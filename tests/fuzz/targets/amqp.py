@@ -20,10 +20,10 @@ from tests.fuzz.mutations import as_json, spoil_bytes, spoil_json
 from tests.fuzz.target import REFUSED, TAKEN, Target
 from tests.fuzz.targets.recordings import check_refusal
 from tests.support.addresses import direct_address
-from worker.amqp.frames import DELIVER
-from worker.amqp.message import Message, read_delivery_frames
+from worker.amqp.protocol.frames import DELIVER
+from worker.amqp.protocol.message import Message, read_delivery_frames
+from worker.amqp.protocol.stream import FrameReader
 from worker.amqp.session import AmqpSession
-from worker.amqp.stream import FrameReader
 from worker.batch.admission import refuse
 from worker.batch.answers import error_answer
 from worker.batch.messages import dead_letter, is_dead, reply

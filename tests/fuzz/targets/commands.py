@@ -18,7 +18,7 @@ from aio_pika.abc import AbstractIncomingMessage
 from heimdall.wire.control import CommandReply
 from tests.fuzz.mutations import as_json, odd_value, spoil_bytes, spoil_json
 from tests.fuzz.target import REFUSED, TAKEN, Target
-from worker.amqp.publishing import Confirm, Publication
+from worker.amqp.protocol.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession
 from worker.operate.control import Control, Identity
 from worker.operate.operations import Operations

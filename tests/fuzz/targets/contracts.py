@@ -9,13 +9,13 @@ from typing import Any, Final, cast
 from shapely.errors import ShapelyError
 
 from heimdall.errors import ModelRejected
-from heimdall.locating.loading import read_contract
-from heimdall.model.admission import Admission
-from heimdall.model.contract.document import METADATA_KEY, ModelContract
-from heimdall.model.contract.inputs import LogMelInput
-from heimdall.model.contract.receivers import slot_receivers
-from heimdall.model.features import FeaturePlan
-from heimdall.model.session import OnnxSession
+from heimdall.inference.contract.document import METADATA_KEY, ModelContract
+from heimdall.inference.contract.inputs import LogMelInput
+from heimdall.inference.contract.receivers import slot_receivers
+from heimdall.inference.features.tensors import FeaturePlan
+from heimdall.inference.model.admission import Admission
+from heimdall.inference.model.loading import read_contract
+from heimdall.inference.model.session import OnnxSession
 from tests.fuzz.documents import recording_contract, slots_contract
 from tests.fuzz.mutations import valid_or_spoiled
 from tests.fuzz.target import REFUSED, TAKEN, Target

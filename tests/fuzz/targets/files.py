@@ -21,12 +21,12 @@ from typing import Any, Final
 import numpy as np
 
 from heimdall.errors import CaptureError
-from heimdall.files.folders import files_in
-from heimdall.files.reading import ReadOptions
-from heimdall.files.sources import check, open_sources
-from heimdall.files.windows import Stretch
-from heimdall.iq import sample_bytes
-from heimdall.receivers.table import read_receivers
+from heimdall.inputs.files.folders import files_in
+from heimdall.inputs.files.formats import check, open_sources
+from heimdall.inputs.files.reading import ReadOptions
+from heimdall.inputs.files.windows import Stretch
+from heimdall.inputs.job.iq import sample_bytes
+from heimdall.inputs.receivers.table import read_receivers
 from tests.fuzz.mutations import as_json, spoil_bytes, spoil_json
 from tests.fuzz.target import REFUSED, TAKEN, Target
 from tests.support.gnuradio import gr_header

@@ -10,8 +10,8 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.dsp.datatypes import decode, full_scale_fraction
-from heimdall.support.job_errors import MalformedIq, NonFiniteIq
+from heimdall.errors.jobs import MalformedIq, NonFiniteIq
+from heimdall.numerics.signal.datatypes import decode, full_scale_fraction
 from heimdall.wire.sigmf import MAX_CHANNELS, Datatype
 from tests.fuzz.mutations import spoil_bytes
 from tests.fuzz.target import REFUSED, TAKEN, Target

@@ -7,9 +7,9 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 import heimdall
-from heimdall.recorder.folder import Folder
-from heimdall.recorder.protocol import Dialogue, ReceiverLost, Status
-from heimdall.recorder.takes import Takes
+from heimdall.inputs.kiwi.folder import Folder
+from heimdall.inputs.kiwi.protocol import Dialogue, ReceiverLost, Status
+from heimdall.inputs.kiwi.takes import Takes
 from tests.fuzz.mutations import spoil_bytes
 from tests.fuzz.target import REFUSED, TAKEN, Target
 from tests.support import kiwis

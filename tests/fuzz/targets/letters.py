@@ -14,14 +14,14 @@ from aio_pika.abc import AbstractIncomingMessage
 from aiormq.exceptions import InvalidFrameError
 from rich.console import Console
 
+from heimdall_apps.cli.commands.dead.letter import UNREADABLE, Letter, Selection, read_letter
+from heimdall_apps.cli.commands.dead.queue import DeliveryKey, Held
+from heimdall_apps.cli.commands.dead.replay import ReplayOptions, unwritable
+from heimdall_apps.cli.commands.dead.view import show_letter, show_list
 from tests.fuzz import field_tables as wire
 from tests.fuzz.mutations import spoil_bytes
 from tests.fuzz.target import REFUSED, TAKEN, Target
 from tests.fuzz.targets import amqp
-from worker.commands.dead.letter import UNREADABLE, Letter, Selection, read_letter
-from worker.commands.dead.queue import DeliveryKey, Held
-from worker.commands.dead.replay import ReplayOptions, unwritable
-from worker.commands.dead.view import show_letter, show_list
 
 _HEADER_NAMES: Final = tuple(
     f"heimdall-{name}".encode()

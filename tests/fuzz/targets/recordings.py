@@ -10,11 +10,11 @@ from unittest.mock import patch
 import numpy as np
 import orjson
 
-from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import JobDataset, decode_capture
-from heimdall.model.admission import Admission
-from heimdall.model.contract.document import ModelContract
-from heimdall.support.job_errors import JobError
+from heimdall.errors.jobs import JobError
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.model.admission import Admission
+from heimdall.inference.parsing.reading import read_json, read_sigmf
+from heimdall.inference.parsing.recording import JobDataset, decode_capture
 from heimdall.wire.problems import Problem
 from heimdall.wire.sigmf import MAX_CHANNELS, MAX_SAMPLES_PER_JOB
 from tests.fuzz.documents import recording_contract, slots_contract
@@ -44,7 +44,7 @@ def _read_both_ways(body: bytes) -> JobDataset:
             return error.problem(None)
         return job.describe(), [(part.shape, part.tobytes()) for part in job.body if isinstance(part, np.ndarray)]
 
-    with patch("heimdall.jobs.reading.read_json_iq", lambda _: None):
+    with patch("heimdall.inference.parsing.reading.read_json_iq", lambda _: None):
         ordinary = outcome()
     assert outcome() == ordinary
     return read_json(body)

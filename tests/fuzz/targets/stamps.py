@@ -4,10 +4,10 @@ from random import Random
 from typing import Any, Final
 
 from heimdall.errors import CaptureError
-from heimdall.jobs.reading import read_json
-from heimdall.stamps.lines import Piece
-from heimdall.stamps.rows import Given
-from heimdall.stamps.stream import ArrivalsStream
+from heimdall.inference.parsing.reading import read_json
+from heimdall.inputs.timestamps.lines import Piece
+from heimdall.inputs.timestamps.rows import Given
+from heimdall.inputs.timestamps.stream import ArrivalsStream
 from tests.fuzz.mutations import as_json, spoil_bytes, spoil_json
 from tests.fuzz.target import REFUSED, TAKEN, Target
 from tests.support import stamps

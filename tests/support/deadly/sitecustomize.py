@@ -14,7 +14,7 @@ MARKS: dict[bytes, Callable[[], object]] = {
     b"waits": signal.pause,
 }
 
-if {"worker.rollout.proof", "worker.commands.model.check.examine"} & set(sys.orig_argv):
+if {"worker.rollout.load.proof", "heimdall_apps.cli.commands.model.check.examine"} & set(sys.orig_argv):
     import onnxruntime
 
     _load = onnxruntime.InferenceSession

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from heimdall.support.tasks import cancel_all
+from heimdall.infra.tasks import cancel_all
 from tests.support.waiting import until
 from worker.amqp import broker as reconnecting
 from worker.amqp import housekeeping

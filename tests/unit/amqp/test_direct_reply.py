@@ -7,7 +7,7 @@ from tests.support.addresses import direct_address
 from tests.support.waiting import until
 from worker.amqp import outbox
 from worker.amqp.direct_reply import ReplyNodes, node_of
-from worker.amqp.publishing import Confirm, Publication
+from worker.amqp.protocol.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession
 
 MADE_BY_RABBITMQ = {

@@ -1,7 +1,7 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from worker.amqp.ledger import AckLedger
+from worker.amqp.protocol.ledger import AckLedger
 
 
 class Channel(RuleBasedStateMachine):

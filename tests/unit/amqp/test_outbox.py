@@ -7,8 +7,8 @@ import pytest
 from tests.support.waiting import until
 from worker.amqp import outbox
 from worker.amqp.outbox import Outbox
-from worker.amqp.publishing import Confirm, Publication
-from worker.errors import Unavailable
+from worker.amqp.protocol.publishing import Confirm, Publication
+from worker.runtime.errors import Unavailable
 
 REPLY = Publication("", "amq.gen-1", b"reply", "application/json")
 EVENT = Publication("heimdall.events", "localization.complete", b"event", "application/json")

@@ -7,8 +7,8 @@ import aio_pika
 import aiormq.exceptions
 import pytest
 
-from worker.amqp.publishing import Confirm, Publication, Publisher
-from worker.amqp.stream import StreamConnection
+from worker.amqp.protocol.publishing import Confirm, Publication, Publisher
+from worker.amqp.protocol.stream import StreamConnection
 
 ACCEPTED, DROPPED, REFUSED, _ = Confirm
 

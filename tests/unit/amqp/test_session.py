@@ -13,8 +13,8 @@ import pytest
 from aiormq.exceptions import ConnectionInternalError
 from pamqp import commands, frame
 
-from heimdall.amqp import watched
-from heimdall.support.tasks import cancel_all
+from heimdall.infra.rabbitmq import watched
+from heimdall.infra.tasks import cancel_all
 from tests.support.waiting import until
 from tests.unit.client.fakes import Proxy
 from worker.amqp import connect as connecting
@@ -22,10 +22,10 @@ from worker.amqp import session, spare_channels
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
 from worker.amqp.prefetch import tiers
-from worker.amqp.publishing import Confirm, Publication
+from worker.amqp.protocol.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession, open_session
 from worker.amqp.topology import Route, Topology
-from worker.errors import Unavailable
+from worker.runtime.errors import Unavailable
 
 PREFETCH = 4
 

@@ -13,8 +13,8 @@ from aiormq.exceptions import InvalidFrameError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from worker.amqp.frames import ACK, DELIVER, NACK, RETURN, ack_frame, requeue_frame
-from worker.amqp.stream import FrameReader
+from worker.amqp.protocol.frames import ACK, DELIVER, NACK, RETURN, ack_frame, requeue_frame
+from worker.amqp.protocol.stream import FrameReader
 
 OURS, OTHER = 2, 3
 HEARTBEAT = pamqp.frame.marshal(pamqp.heartbeat.Heartbeat(), 0)

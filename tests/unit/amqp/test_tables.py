@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.fuzz import field_tables
-from worker.amqp.tables import MAX_DEPTH, read_table
+from worker.amqp.protocol.tables import MAX_DEPTH, read_table
 
 FAILURES = (ValueError, TypeError, LookupError, ArithmeticError, OSError, RecursionError, struct.error)
 

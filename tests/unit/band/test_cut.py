@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from heimdall import Capture, Transmitter
-from heimdall.band.cut import Cutter
+from heimdall.client.band.cut import Cutter
 from heimdall.wire.time import parse_datetime_ns
 
 RATE = 240e3

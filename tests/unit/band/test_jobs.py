@@ -8,8 +8,8 @@ import pytest
 
 from bench.accuracy.band.stations import AM, CARRIER, FOUR_FSK, GMSK, LORA, QPSK, Station
 from heimdall import CaptureError, Transmitter
-from heimdall.band import jobs
-from heimdall.band.jobs import EmissionJobs
+from heimdall.client.band import jobs
+from heimdall.client.band.jobs import EmissionJobs
 from tests.support.bands import ALWAYS, DECOYS, SETTING, busy, scene
 
 

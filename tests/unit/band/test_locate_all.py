@@ -14,9 +14,9 @@ from bench.accuracy.band import __main__ as figures
 from bench.accuracy.band.scoring import match
 from bench.accuracy.band.stations import FOUR_FSK, QPSK, WIDE_QPSK, Station
 from heimdall import LocalizationError, locate_all, receiver
-from heimdall.cli import app
-from heimdall.geo.wgs84 import distance_m
+from heimdall.numerics.geo.wgs84 import distance_m
 from heimdall.simulation.situations import Situation, simulate
+from heimdall_apps.cli.main import app
 from tests.support.bands import ALWAYS, DECOYS, SETTING, STATIONS, busy, scene, write
 from tests.support.real_data import real_data
 

@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 
 from heimdall import locate
-from heimdall.band.emission import Emission
-from heimdall.band.merge import Sighting, merge
-from heimdall.band.transmitters import describe
-from heimdall.geo.wgs84 import destination, wgs84_to_enu
+from heimdall.client.band.emission import Emission
+from heimdall.client.band.merge import Sighting, merge
+from heimdall.client.band.transmitters import describe
+from heimdall.numerics.geo.wgs84 import destination, wgs84_to_enu
 from heimdall.wire.result import Coordinates, FixWarning
 from tests.support.bands import busy
 

@@ -17,18 +17,18 @@ from typer.testing import CliRunner
 
 from bench.accuracy.band.stations import FOUR_FSK, GMSK, QPSK, Station
 from heimdall import ReadOptions, locate_all
-from heimdall.band import roster
-from heimdall.cli import app
-from heimdall.files.folders import WatchedFolder
-from heimdall.geo.wgs84 import distance_m, enu_to_wgs84
+from heimdall.client.band import roster
+from heimdall.client.steps import read
+from heimdall.inputs.files.folders import WatchedFolder
+from heimdall.inputs.watching import pace
+from heimdall.inputs.watching.journal import Journal
+from heimdall.numerics.geo.wgs84 import distance_m, enu_to_wgs84
+from heimdall.numerics.tracking.track import Track
 from heimdall.output.entries import Found
 from heimdall.output.page import document, maps
-from heimdall.steps import read
-from heimdall.tracking.track import Track
-from heimdall.watching import pace
-from heimdall.watching.journal import Journal
 from heimdall.wire.result import Coordinates
 from heimdall.wire.time import later
+from heimdall_apps.cli.main import app
 from tests.support import rooftops
 from tests.support.bands import SETTING, busy, scene
 from tests.support.real_data import real_data

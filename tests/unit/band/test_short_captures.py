@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from heimdall import Capture, locate_all
-from heimdall.capture import with_time_sigma
+from heimdall.inputs.job.capture import with_time_sigma
 from tests.support import rooftops
 
 

@@ -7,10 +7,10 @@ import random
 from collections import deque
 from dataclasses import dataclass
 
-from worker.batch.cost_model import RunCost
-from worker.batch.lanes import Ticket
 from worker.batch.plan import BatchPolicy
-from worker.batch.scheduler import Scheduler
+from worker.batch.scheduling.cost_model import RunCost
+from worker.batch.scheduling.lanes import Ticket
+from worker.batch.scheduling.scheduler import Scheduler
 
 PREFETCH = 128
 ROUND_TRIPS_S = 0.01

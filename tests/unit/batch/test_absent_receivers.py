@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from heimdall import Capture, LocalizationError, Locator, load
-from heimdall.support.job_errors import ClaimMissing
+from heimdall.errors.jobs import ClaimMissing
 from tests.support import graphs
 from tests.support.pages import ROOT
 from tests.support.runs import admitted

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from heimdall.support.job_errors import Expired
+from heimdall.errors.jobs import Expired
 from tests.support.graphs import load
 from tests.support.runs import admitted, delivered
 from tests.unit.jobs.messages import Message, sigmf_message

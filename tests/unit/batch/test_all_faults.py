@@ -4,13 +4,13 @@ import json
 
 import pytest
 
-from heimdall.model.files import file_digest
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.model.files import file_digest
 from heimdall.wire.problems import ErrorCode
 from tests.support.graphs import load, record
 from tests.support.runs import admitted
 from tests.unit.jobs.messages import Message
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.load.loading import LoadOptions, load_version
 
 POINT = {"type": "Point", "coordinates": [7.5, 45.0]}
 RAW = {"core:datatype": "cf32_le", "core:sample_rate": 48_000, "core:num_channels": 3}

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from worker.batch.batcher import MicroBatcher, ProgressTimes
-from worker.batch.cost_model import RunCost
-from worker.batch.lanes import Ticket
 from worker.batch.plan import BatchPolicy
+from worker.batch.scheduling.batcher import MicroBatcher, ProgressTimes
+from worker.batch.scheduling.cost_model import RunCost
+from worker.batch.scheduling.lanes import Ticket
 
 PATIENCE_S = 60.0
 NO_STEPS = ProgressTimes(-math.inf, -math.inf, -math.inf)

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from heimdall.model.session import OnnxSession, SessionOptions
-from heimdall.support.job_errors import InferenceFailed
+from heimdall.errors.jobs import InferenceFailed
+from heimdall.inference.model.session import OnnxSession, SessionOptions
 from tests.support.faulty_models import hanging
 from tests.support.waiting import until
-from worker.batch.canary import CanaryRunner
+from worker.batch.fallback.canary import CanaryRunner
 from worker.batch.threads import TimeLimitedStage
 
 

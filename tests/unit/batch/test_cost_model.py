@@ -2,7 +2,7 @@
 
 import pytest
 
-from worker.batch.cost_model import CostModel, RunCost
+from worker.batch.scheduling.cost_model import CostModel, RunCost
 
 
 def after(*runs):

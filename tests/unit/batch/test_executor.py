@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from heimdall.support.job_errors import InferenceFailed
+from heimdall.errors.jobs import InferenceFailed
 from tests.support.graphs import LINEAR, Shape, load, tone
 from tests.support.runs import admitted, filled_runs
 from tests.unit.jobs.messages import sigmf_message

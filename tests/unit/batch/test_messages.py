@@ -6,7 +6,7 @@ import pamqp.commands
 import pytest
 from pamqp.header import ContentHeader
 
-from heimdall.support.job_errors import Expired, InferenceFailed, MalformedIq, NeedsIq, NoCommonSignal
+from heimdall.errors.jobs import Expired, InferenceFailed, MalformedIq, NeedsIq, NoCommonSignal
 from tests.support.runs import delivered
 from tests.unit.jobs.messages import Message
 from worker.batch import messages

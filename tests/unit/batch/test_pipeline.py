@@ -11,10 +11,10 @@ import numpy as np
 import pytest
 from structlog.testing import capture_logs
 
-from heimdall.locating.loading import load_model
-from heimdall.model.session import SessionOptions
-from heimdall.solver import BUILTIN
-from heimdall.support.job_errors import NoCommonSignal
+from heimdall.errors.jobs import NoCommonSignal
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.model.loading import load_model
+from heimdall.inference.model.session import SessionOptions
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import LocalizationResult
 from tests.support.garbage import cyclic_garbage
@@ -24,14 +24,14 @@ from tests.support.runs import delivered
 from tests.support.waiting import until
 from tests.unit.jobs.messages import Message, sigmf_message
 from worker.batch import settle as settling
-from worker.batch.fault_check import FaultCheck
-from worker.batch.lanes import NormalLane
+from worker.batch.fallback.fault_check import FaultCheck
+from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
-from worker.batch.version_monitor import VersionMonitor
-from worker.errors import Unavailable
+from worker.batch.scheduling.lanes import NormalLane
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
+from worker.runtime.errors import Unavailable
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
@@ -661,9 +661,9 @@ async def away(*_):
         "canary",
         "graph",
         "store",
-        "heimdall.model.model.Model.item",
-        "heimdall.model.features.FeaturePlan.fill",
-        "heimdall.model.model.Model.run",
+        "heimdall.inference.model.model.Model.item",
+        "heimdall.inference.features.tensors.FeaturePlan.fill",
+        "heimdall.inference.model.model.Model.run",
         "worker.batch.pipeline.encode_answers",
     ],
 )

@@ -8,9 +8,9 @@ from weakref import ref
 import numpy as np
 import pytest
 
-from heimdall.geo.wgs84 import metres_per_degree
-from heimdall.model import model as models
-from heimdall.support.job_errors import InferenceFailed, JobIdConflict
+from heimdall.errors.jobs import InferenceFailed, JobIdConflict
+from heimdall.inference.model import model as models
+from heimdall.numerics.geo.wgs84 import metres_per_degree
 from heimdall.wire.events import COMPLETE, FAILED, CompleteEvent, FailedEvent
 from heimdall.wire.problems import ErrorCode, Problem
 from heimdall.wire.result import BatchResult, LocalizationResult

@@ -6,7 +6,7 @@ import math
 import pytest
 
 from tests.unit.batch.simulation import PREFETCH, Model, Simulation, p95
-from worker.batch.lanes import Ticket
+from worker.batch.scheduling.lanes import Ticket
 
 ON_A_GPU = Model(job_s=0.002, fixed_s=0.3)
 

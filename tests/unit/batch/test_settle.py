@@ -2,10 +2,10 @@
 
 from unittest.mock import AsyncMock, MagicMock
 
-from heimdall.support.job_errors import NoCommonSignal, ReceiverMismatch
+from heimdall.errors.jobs import NoCommonSignal, ReceiverMismatch
 from tests.support.runs import delivered
 from tests.unit.jobs.messages import sigmf_message
-from worker.amqp.publishing import Confirm
+from worker.amqp.protocol.publishing import Confirm
 from worker.batch.admission import refuse
 from worker.batch.answers import error_answer
 from worker.batch.settle import AnswerPolicy, Settler

@@ -3,13 +3,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from heimdall.support.job_errors import InferenceFailed, NoCommonSignal, NonFiniteIq
+from heimdall.errors.jobs import InferenceFailed, NoCommonSignal, NonFiniteIq
 from tests.support.graphs import record
 from tests.support.waiting import until
 from worker.batch.admission import VersionResults
 from worker.batch.answers import ComputedJob
-from worker.batch.canary import Canary
-from worker.batch.version_monitor import VersionAtFault, VersionMonitor
+from worker.batch.fallback.canary import Canary
+from worker.batch.fallback.version_monitor import VersionAtFault, VersionMonitor
 from worker.rollout.plan import Rollout
 from worker.telemetry.metrics import Metrics
 

@@ -7,7 +7,7 @@ import pytest
 
 from bench import instructions
 from bench.workloads import WORKLOADS
-from heimdall.model.files import MODEL_NAME
+from heimdall.inference.model.files import MODEL_NAME
 
 
 def test_instruction_benchmark_completes_every_job(tmp_path):

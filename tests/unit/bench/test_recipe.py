@@ -9,10 +9,10 @@ import pytest
 from bench.models import build, graph
 from bench.recipe import RawJob, Recipe
 from bench.workloads import WORKLOADS, Workload
-from heimdall.jobs.reading import read_sigmf
-from heimdall.model.admission import Admission
-from heimdall.model.model import Model
-from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.inference.model.admission import Admission
+from heimdall.inference.model.model import Model
+from heimdall.inference.model.session import OnnxSession, SessionOptions
+from heimdall.inference.parsing.reading import read_sigmf
 from heimdall.wire.result import LocalizationResult, Timings
 
 

@@ -7,8 +7,8 @@ import pytest
 
 from bench.traffic.generator import schedule
 from bench.workloads import WORKLOADS
-from heimdall.jobs.reading import read_sigmf
-from heimdall.jobs.recording import decode_capture
+from heimdall.inference.parsing.reading import read_sigmf
+from heimdall.inference.parsing.recording import decode_capture
 
 
 @pytest.mark.parametrize("name", [name for name in WORKLOADS if name != "arrivals"])

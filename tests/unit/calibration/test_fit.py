@@ -4,12 +4,12 @@ import numpy as np
 import pytest
 
 from heimdall import Arrival, Arrivals, Calibration, Capture, CaptureError, Point, receiver
-from heimdall.calibration.fit import fit_clocks
-from heimdall.calibration.references import Reference, from_arrivals
-from heimdall.geo.paths import refractive_index
-from heimdall.iq import decode
-from heimdall.receivers.clock import Clock
-from heimdall.receivers.table import read_receivers, receivers_table
+from heimdall.inputs.calibration.fit import fit_clocks
+from heimdall.inputs.calibration.references import Reference, from_arrivals
+from heimdall.inputs.job.iq import decode
+from heimdall.inputs.receivers.clock import Clock
+from heimdall.inputs.receivers.table import read_receivers, receivers_table
+from heimdall.numerics.geo.paths import refractive_index
 
 NOON_NS = 1_772_625_600 * 10**9
 NAMES = "ABCDE"

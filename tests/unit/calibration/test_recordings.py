@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 from bench.accuracy import clocks
 from heimdall import locate
-from heimdall.cli import app
+from heimdall_apps.cli.main import app
 
 TARGET = (45.1, 7.6)
 AT = "--at 45.04,7.74"

@@ -6,8 +6,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from heimdall.geo.paths import travel_time_s
-from heimdall.geo.wgs84 import enu_to_wgs84
+from heimdall.numerics.geo.paths import travel_time_s
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84
 from tests.support import rooftops
 from tests.support.rooftops import run
 

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from heimdall import Calibration, Capture, read_receivers
-from heimdall.receivers.clock import Clock
+from heimdall.inputs.receivers.clock import Clock
 from tests.support import rooftops
 from tests.support.rooftops import PLACE_M, RATE, SITES_M, locate, record, run
 from tests.support.stamps import NOON, NOON_NS

@@ -13,16 +13,16 @@ from typer.testing import CliRunner
 
 from bench.accuracy import wander
 from heimdall import Arrivals, Calibration, CaptureError, Point, receiver
-from heimdall.calibration.fit import fit_clocks
-from heimdall.calibration.lines import fit_lines
-from heimdall.calibration.misfit import doubts
-from heimdall.calibration.observations import Observations
-from heimdall.calibration.position import out_of_reach
-from heimdall.calibration.references import Reference
-from heimdall.calibration.variances import Overrelaxation, own_variances
-from heimdall.calibration.wander import _inverse, fit_wander
-from heimdall.cli import app
-from heimdall.receivers.table import receivers_table
+from heimdall.inputs.calibration.fit import fit_clocks
+from heimdall.inputs.calibration.lines import fit_lines
+from heimdall.inputs.calibration.misfit import doubts
+from heimdall.inputs.calibration.observations import Observations
+from heimdall.inputs.calibration.position import out_of_reach
+from heimdall.inputs.calibration.references import Reference
+from heimdall.inputs.calibration.variances import Overrelaxation, own_variances
+from heimdall.inputs.calibration.wander import _inverse, fit_wander
+from heimdall.inputs.receivers.table import receivers_table
+from heimdall_apps.cli.main import app
 from tests.unit.calibration.test_fit import CLOCK, NOON_NS, arrival, references
 
 FREE = ([1e6, -1e6, 3e5], [2, -3, 0.5])

@@ -2,8 +2,8 @@
 
 import numpy as np
 
-from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.model.contract.document import ModelContract
+from heimdall.inference.contract.document import ModelContract
+from heimdall.numerics.signal.spectrogram.log_mel import LogMel
 from tests.chaos.jobs import LONGITUDE_DEG, TOLERANCE_DEG, number_of, stamp
 from tests.chaos.site import make_bodies
 from tests.support.models import contract, expected_position

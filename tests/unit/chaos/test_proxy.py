@@ -9,9 +9,9 @@ import pamqp.frame
 import pytest
 from pamqp import commands as spec
 
+from heimdall_apps.stack.ports import PortLease
 from tests.chaos.frames import ACK
 from tests.chaos.proxy import Cut, Proxy
-from worker.stack.ports import PortLease
 
 GREETING = b"AMQP\x00\x00\x09\x01"
 

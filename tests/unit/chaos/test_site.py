@@ -2,8 +2,8 @@
 
 import pytest
 
+from heimdall_apps.stack.errors import LocalStackError
 from tests.chaos.site import site
-from worker.stack import LocalStackError
 
 
 @pytest.mark.parametrize("variable", ["HEIMDALL_TEST_AMQP_URL", "HEIMDALL_TEST_REDIS_URL"])

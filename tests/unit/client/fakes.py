@@ -13,7 +13,7 @@ from rich.console import Group
 
 from heimdall import Capture, receiver
 from heimdall.output.entries import entries_of
-from heimdall.output.terminal import describe_entry
+from heimdall.output.terminal.fixes import describe_entry
 from heimdall.wire.job import EXCHANGE, JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, ROUTING_KEY
 from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem, ProblemError
 from heimdall.wire.result import BatchResult, LocalizationResult

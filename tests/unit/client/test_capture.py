@@ -5,8 +5,8 @@ import orjson
 import pytest
 
 from heimdall import Capture, CaptureError, SampleRange, receiver
-from heimdall.amqp.job_message import MAX_BODY_BYTES, make_job, resampled_id
-from heimdall.capture import with_time_sigma
+from heimdall.client.transport.job_message import MAX_BODY_BYTES, make_job, resampled_id
+from heimdall.inputs.job.capture import with_time_sigma
 from heimdall.wire.job import JobHeaders
 from heimdall.wire.sigmf import SigmfMetadata
 

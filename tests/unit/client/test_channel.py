@@ -28,13 +28,13 @@ from heimdall import (
     LocalizationTimeout,
     PublishRefused,
 )
-from heimdall.amqp.channel import REFUSES_ALL, JobChannel, LinkLost
-from heimdall.amqp.connect import Nodes, connect
-from heimdall.amqp.job_message import JobMessage, make_job
-from heimdall.amqp.reconnecting import Connection
-from heimdall.amqp.replies import RawReply
-from heimdall.amqp.rpc import HeldJob, RpcClient
-from heimdall.steps.queue import QueueTransport
+from heimdall.client.steps.queue import QueueTransport
+from heimdall.client.transport.channel import REFUSES_ALL, JobChannel, LinkLost
+from heimdall.client.transport.job_message import JobMessage, make_job
+from heimdall.client.transport.reconnecting import Connection
+from heimdall.client.transport.replies import RawReply
+from heimdall.client.transport.rpc import HeldJob, RpcClient
+from heimdall.infra.rabbitmq.connect import Nodes, connect
 from tests.support.waiting import until
 
 
@@ -60,7 +60,7 @@ async def test_channel_on_which_every_publish_is_rejected_is_replaced(
 
     A channel with accepted jobs stays open to receive their replies.
     """
-    monkeypatch.setattr("heimdall.amqp.channel.REFUSES_ALL_S", -1.0)
+    monkeypatch.setattr("heimdall.client.transport.channel.REFUSES_ALL_S", -1.0)
     answers = iter([None] if accepted else [])
 
     async def publish(*_: Any, **__: Any) -> None:
@@ -141,7 +141,7 @@ async def test_connecting_to_an_unresponsive_tls_server_times_out(
     talk: Callable[[ssl.SSLSocket], None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The client does not wait for an unresponsive server to complete the TLS shutdown."""
-    monkeypatch.setattr("heimdall.amqp.watched.CLOSE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("heimdall.infra.rabbitmq.watched.CLOSE_TIMEOUT_S", 0.2)
     authority, context = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     authority.issue_cert("localhost").configure_cert(context)
     authority.cert_pem.write_to_path(str(tmp_path / "ca.crt"))
@@ -233,7 +233,7 @@ async def test_closing_the_client_during_a_reconnect_does_not_leak_a_connection(
             await broker.wait()
         return opened
 
-    monkeypatch.setattr("heimdall.amqp.reconnecting.open_channel", open_channel)
+    monkeypatch.setattr("heimdall.client.transport.reconnecting.open_channel", open_channel)
     connection, (first, second) = Connection("amqp://localhost", 1.0, lambda _: None), links.copy()
     await connection.open()
     first.lost.set_result("gone")
@@ -258,7 +258,7 @@ async def test_concurrent_callers_share_one_failed_connection_attempt(
         await asyncio.sleep(0.01 if final else timeout)
         raise BrokerUnreachable("it is down", final=final)
 
-    monkeypatch.setattr("heimdall.amqp.reconnecting.open_channel", open_channel)
+    monkeypatch.setattr("heimdall.client.transport.reconnecting.open_channel", open_channel)
     connection = Connection("amqp://localhost", 0.2, lambda *_: None)
     for begun in (1, 2):
         reported = await asyncio.gather(*(connection.open() for _ in range(10)), return_exceptions=True)
@@ -276,7 +276,7 @@ async def test_later_caller_keeps_waiting_after_an_earlier_caller_times_out(monk
             raise BrokerUnreachable("it is down")
         return opened
 
-    monkeypatch.setattr("heimdall.amqp.reconnecting.open_channel", open_channel)
+    monkeypatch.setattr("heimdall.client.transport.reconnecting.open_channel", open_channel)
     connection = Connection("amqp://localhost", 0.2, lambda *_: None)
     first = asyncio.create_task(connection.open())
     await asyncio.sleep(0.1)
@@ -317,11 +317,13 @@ async def test_rejected_publishes_are_retried_for_longer_after_a_node_failure(
     monkeypatch: pytest.MonkeyPatch, reason: str, attempts: int
 ) -> None:
     """Retries continue while the queue elects a new leader, but a full queue still fails fast."""
-    monkeypatch.setattr("heimdall.amqp.rpc._FIRST_WAIT_S", 0.0)
+    monkeypatch.setattr("heimdall.client.transport.rpc._FIRST_WAIT_S", 0.0)
     refusals = [DeliveryError(None, None)] * 8  # type: ignore[arg-type]
     publish = AsyncMock(side_effect=[*refusals, ChannelPreconditionFailed("a final refusal ends the test")])
     lost = SimpleNamespace(lost=asyncio.Future(), close=AsyncMock())
-    monkeypatch.setattr("heimdall.amqp.reconnecting.open_channel", AsyncMock(side_effect=[lost, link(publish)]))
+    monkeypatch.setattr(
+        "heimdall.client.transport.reconnecting.open_channel", AsyncMock(side_effect=[lost, link(publish)])
+    )
     connection = Connection("amqp://localhost/", 1.0, lambda *_: None)
     await connection.open()
     lost.lost.set_result(reason)

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.commands.common.loading import LazyCommands
+from heimdall_apps.cli.loading import LazyCommands
+from heimdall_apps.cli.main import app
 from tests.support.systems import not_found
 
 NOBODY = {"HEIMDALL_AMQP_URL": "amqp://localhost:1/"}

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from heimdall.amqp.confirms import Confirms
-from heimdall.amqp.retry_budget import RetryBudget
+from heimdall.client.transport.confirms import Confirms
+from heimdall.client.transport.retry_budget import RetryBudget
 
 LIMIT_S = 0.02
 

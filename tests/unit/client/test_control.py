@@ -3,7 +3,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from heimdall.amqp.control import Fleet, SentCommand, is_duplicate
+from heimdall.client.transport.control import Fleet, SentCommand, is_duplicate
 from heimdall.wire.control import CommandReply
 
 

@@ -2,10 +2,10 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from heimdall.amqp.channel import BLOCKED
-from heimdall.doctor import checks
-from heimdall.doctor.finding import State
+from heimdall.client.transport.channel import BLOCKED
 from heimdall.errors import BrokerUnreachable, HeimdallError, LocalizationTimeout
+from heimdall_apps.cli.commands.doctor import client as client_checks
+from heimdall_apps.cli.console.finding import State
 
 
 @pytest.mark.parametrize(
@@ -22,6 +22,6 @@ async def test_queue_check_passes_only_if_the_broker_confirms_the_job(
 ) -> None:
     """If the broker does not confirm the test job, the doctor blames the broker rather than a missing worker."""
     asker = Mock(ask=AsyncMock(side_effect=error))
-    found = [finding async for finding in checks._sent(asker, Mock(), Mock(), 1.0)]
+    found = [finding async for finding in client_checks._sent(asker, Mock(), Mock(), 1.0)]
     assert [finding.state for finding in found] == states
     assert cure in next(finding.cure for finding in found if finding.state is State.WRONG)

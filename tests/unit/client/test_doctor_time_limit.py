@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from heimdall.doctor.finding import Part, State
-from heimdall.doctor.time_limit import within
+from heimdall_apps.cli.commands.doctor.time_limit import within
+from heimdall_apps.cli.console.finding import Part, State
 
 PART = Part("RabbitMQ")
 

@@ -11,14 +11,14 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
 from heimdall.errors import CaptureError
 from heimdall.evaluation.intervals import wilson
 from heimdall.evaluation.labels import Labelled, find_labelled
 from heimdall.evaluation.plots import PlotsUnavailable, draw_all
 from heimdall.evaluation.report import METRICS, evaluate, read_report, write_report
 from heimdall.evaluation.scenes import FailedScene, LocatedScene, failed
-from heimdall.files.load import load
+from heimdall.inputs.files.load import load
+from heimdall_apps.cli.main import app
 from tests.support.systems import LINUX_ONLY
 
 TURIN = {"type": "Point", "coordinates": [7.672, 45.044]}

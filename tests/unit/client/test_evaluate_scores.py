@@ -15,7 +15,7 @@ from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.intervals import bootstrap, resampled_blocks, wilson
 from heimdall.evaluation.report import METRICS
 from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
-from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 
 LATITUDES = st.floats(-90, 90)
 LONGITUDES = st.floats(-180, 180)

@@ -1,7 +1,7 @@
 import pytest
 
 from heimdall.errors import PortUnavailable
-from heimdall.support.http_server import listening, url_of
+from heimdall_apps.web.server import listening, url_of
 
 
 def test_url_contains_the_actual_port_when_binding_to_port_0() -> None:

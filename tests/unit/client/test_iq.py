@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from heimdall.errors import CaptureError
-from heimdall.iq import decode, encode, sample_bytes
+from heimdall.inputs.job.iq import decode, encode, sample_bytes
 
 
 def test_channels_are_interleaved_sample_by_sample() -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from heimdall import CaptureError, HeimdallError
-from heimdall.watching.journal import Journal
+from heimdall.inputs.watching.journal import Journal
 from tests.support.systems import LINUX_ONLY
 
 

@@ -14,8 +14,8 @@ from typer.testing import CliRunner
 
 from bench.accuracy import aircraft
 from heimdall import ReadOptions, Window, load, locate
-from heimdall.cli import app
-from heimdall.commands.common import backend
+from heimdall_apps.cli.main import app
+from heimdall_apps.cli.options import backend
 from tests.support.networks import Layout
 from tests.support.real_data import real_data
 
@@ -206,7 +206,7 @@ def test_large_float_file_is_not_duplicated_in_memory(window):
 @pytest.mark.parametrize("datatype", ["cf32_le", "ci16_le"])
 def test_locating_a_file_matches_locating_its_loaded_bytes(datatype, monkeypatch):
     """The command and `locate(load(...))` give the same fix, input digest and `clipped` flag."""
-    monkeypatch.setattr("heimdall.files.samples._READ_BYTES", 100_000)
+    monkeypatch.setattr("heimdall.inputs.files.samples._READ_BYTES", 100_000)
     write_scene(1 << 14, datatype=datatype, peak=3)
     capture = load("x.sigmf-meta", ReadOptions(window=Window(samples=1 << 14))).capture
     assert capture.samples == Path("x.sigmf-data").read_bytes()

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from heimdall.amqp.nodes import Rotation
+from heimdall.infra.rabbitmq.nodes import Rotation
 from tests.support.waiting import until
 
 

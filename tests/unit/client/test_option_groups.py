@@ -4,7 +4,7 @@ from typing import Annotated
 import typer
 from typer.testing import CliRunner
 
-from heimdall.commands.common.option_groups import grouped
+from heimdall_apps.cli.options.option_groups import grouped
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,7 @@ for package in sys.argv[1:]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("packages", [("heimdall",), ("worker.commands.dead", "worker.commands.model")])
+@pytest.mark.parametrize("packages", [("heimdall",), ("heimdall_apps",)])
 def test_packages_import_without_unix_only_modules(packages: Sequence[str]) -> None:
     """The packages can be imported without modules that Windows lacks, such as `resource` and uvloop."""
     ran = subprocess.run([sys.executable, "-c", IMPORT, *packages], capture_output=True, text=True, check=False)
@@ -29,7 +29,7 @@ def test_packages_import_without_unix_only_modules(packages: Sequence[str]) -> N
 
 def test_redirected_output_is_encoded_as_utf8() -> None:
     """Output is UTF-8, because the default Windows encoding lacks characters such as the arcminute sign."""
-    command = [sys.executable, "-m", "heimdall.cli", "locate", "--help"]
+    command = [sys.executable, "-m", "heimdall_apps.cli", "locate", "--help"]
     ran = subprocess.run(command, env={**os.environ, "PYTHONIOENCODING": "ascii"}, capture_output=True, check=False)
     assert ran.returncode == 0, ran.stderr
     assert "…" in ran.stdout.decode("utf-8")

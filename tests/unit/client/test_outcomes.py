@@ -1,7 +1,7 @@
 import pytest
 from redis import Redis
 
-from heimdall.outcomes import Outcomes, StoreUnreachable
+from heimdall.client.outcomes import Outcomes, StoreUnreachable
 
 
 async def test_redis_client_limit_is_reported_in_the_error(start_redis):

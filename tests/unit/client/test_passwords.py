@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from heimdall.doctor import passwords
-from heimdall.doctor.finding import Part, State
+from heimdall_apps.cli.commands.doctor import passwords
+from heimdall_apps.cli.console.finding import Part, State
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 

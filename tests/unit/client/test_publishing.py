@@ -11,14 +11,14 @@ import numpy as np
 import pytest
 
 from heimdall import BrokerUnreachable, LocalizationError, LocalizationTimeout, Problem, PublishRefused, ReadOptions
-from heimdall.commands.common.messages import stderr
-from heimdall.commands.publish_progress import Progress
-from heimdall.commands.publish_windows import TRIAL_SESSION, Confirmed, Publishing, RecordingOptions
-from heimdall.files.sources import Source, open_sources
-from heimdall.files.windows import Stretch, Windows
-from heimdall.omissions import InputReport
-from heimdall.support.job_errors import NoCommonSignal
-from heimdall.watching.journal import Journal
+from heimdall.errors.jobs import NoCommonSignal
+from heimdall.inputs.files.formats import Source, open_sources
+from heimdall.inputs.files.windows import Stretch, Windows
+from heimdall.inputs.job.omissions import InputReport
+from heimdall.inputs.watching.journal import Journal
+from heimdall_apps.cli.commands.publish.progress import Progress
+from heimdall_apps.cli.commands.publish.windows import TRIAL_SESSION, Confirmed, Publishing, RecordingOptions
+from heimdall_apps.cli.console.messages import stderr
 from tests.unit.client.fakes import rate_mismatch
 
 RATE = 1000.0

@@ -6,9 +6,9 @@ import orjson
 import pytest
 
 from heimdall.errors import CaptureError
-from heimdall.receivers.given import parse_receiver
-from heimdall.receivers.table import read_receivers
-from heimdall.text.quantities import parse_duration_ns, parse_quantity, parse_rate
+from heimdall.inputs.receivers.given import parse_receiver
+from heimdall.inputs.receivers.table import read_receivers
+from heimdall.inputs.text.quantities import parse_duration_ns, parse_quantity, parse_rate
 from tests.support.systems import not_found
 
 

@@ -3,10 +3,10 @@
 import orjson
 import pytest
 
-from heimdall.amqp.replies import read_reply
-from heimdall.amqp.subscriber import RawEvent, read_event
+from heimdall.client.outcomes import read_outcome
+from heimdall.client.transport.replies import read_reply
+from heimdall.client.transport.subscriber import RawEvent, read_event
 from heimdall.errors import BadReply, LocalizationError
-from heimdall.outcomes import read_outcome
 from heimdall.wire.events import COMPLETE
 from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
 from heimdall.wire.problems import ErrorCode, ProblemError, model_rate

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from heimdall.dsp.resampling import resample
 from heimdall.errors import CaptureError
+from heimdall.numerics.signal.resampling import resample
 
 
 def tone(cycles_per_s: float, times_s: np.ndarray) -> np.ndarray:

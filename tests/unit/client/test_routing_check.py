@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from heimdall.amqp import routing_check
+from heimdall.client.transport import routing_check
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 
 import heimdall
 from heimdall import Transmission
-from heimdall.amqp.job_message import resampled_id
-from heimdall.steps.job_ids import DistinctJobIds
+from heimdall.client.steps.job_ids import DistinctJobIds
+from heimdall.client.transport.job_message import resampled_id
 from heimdall.testing import LocalClient
 from heimdall.wire.job import JOB_ID
 from tests.promises.answers import CORPUS

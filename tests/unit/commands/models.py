@@ -8,12 +8,12 @@ import numpy as np
 import onnx
 from onnx import helper
 
-from heimdall.doctor.finding import Finding, State
+from heimdall_apps.cli.commands.model.check.examine import examine
+from heimdall_apps.cli.commands.model.check.report import STATUS, Report
+from heimdall_apps.cli.commands.model.inputs import Candidate
+from heimdall_apps.cli.console.finding import Finding, State
 from tests.support.deadly_graphs import add_constants, before_column
 from tests.support.graphs import LINEAR, Shape, contract, iq_golden, tensor_golden, write
-from worker.commands.model.check.examine import examine
-from worker.commands.model.check.report import STATUS, Report
-from worker.commands.model.inputs import Candidate
 from worker.rollout.plan import VersionRecord
 
 ABSOLUTE = {"rtol": 0.0, "atol": 1e-4}

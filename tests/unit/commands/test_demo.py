@@ -6,11 +6,12 @@ import signal
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.commands.demo import NetworkName
-from heimdall.demo import TORINO_MODEL
 from heimdall.simulation.network import NETWORKS
-from worker.stack import MissingProgram, Stack, StartFailed
+from heimdall_apps.cli.commands.demo import NetworkName
+from heimdall_apps.cli.main import app
+from heimdall_apps.demo import TORINO_MODEL
+from heimdall_apps.stack.errors import MissingProgram, StartFailed
+from heimdall_apps.stack.stack import Stack
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Tests that the CLI loads worker commands as plugins, and works without the worker's dependencies."""
+"""Tests that the CLI imports each command only when it is called, and works without the worker's dependencies."""
 
 import subprocess
 import sys
@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
+from heimdall_apps.cli import loading
+from heimdall_apps.cli.main import app
 
 ROOT = Path(__file__).parents[3]
 WORKER_ONLY = ("aiohttp", "antimeridian", "mlflow", "onnxruntime", "prometheus_client", "pydantic_settings", "pyproj")
@@ -17,7 +18,7 @@ WORKER_ONLY += ("redis", "shapely", "sqlalchemy", "alembic", "structlog", "uvloo
 def in_a_new_interpreter(before: str, commands: list[list[str]], after: str = "") -> subprocess.CompletedProcess[str]:
     """Run CLI commands in a fresh interpreter, which prints the exit code of each."""
     program = (
-        f"import sys\n{before}\nfrom heimdall.cli import app\n"
+        f"import sys\n{before}\nfrom heimdall_apps.cli.main import app\n"
         f"for command in {commands!r}:\n"
         "    try: app(command)\n"
         "    except SystemExit as end: print('exit', end.code)\n"
@@ -47,11 +48,11 @@ def test_the_clients_commands_load_without_the_extras() -> None:
     assert [line for line in ran.stdout.splitlines() if line.startswith("exit ")] == ["exit 0"] * len(commands)
 
 
-def test_unavailable_plugin_is_marked_in_the_help(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unavailable_command_is_marked_in_the_help(monkeypatch: pytest.MonkeyPatch) -> None:
     """`--help` marks a command that cannot be imported, and lists the other commands as usual."""
-    monkeypatch.setitem(sys.modules, "worker.commands.top.cli", None)
+    monkeypatch.setattr(loading, "why_worker_is_hidden", lambda: "worker.py hides it")
     listed = CliRunner().invoke(app, ["--help"]).output
-    assert listed.count("Not available here") == 1
+    assert listed.count("Not available here") == len(["ctl", "dead", "model", "top", "up"])
     assert "locate" in listed
 
 
@@ -85,7 +86,7 @@ def test_commands_do_not_import_libraries_they_do_not_need(commands: list[list[s
 
 @pytest.mark.parametrize("command", ["locate", "model", "up"])
 def test_subcommand_help_omits_shell_completion_options(command: str) -> None:
-    """Built-in and plugin commands load, and their help does not repeat the top-level completion options."""
+    """Commands load, and their help does not repeat the top-level completion options."""
     ran = CliRunner().invoke(app, [command, "--help"])
     assert ran.exit_code == 0
     assert f" {command} [OPTIONS]" in ran.output

@@ -1,7 +1,7 @@
 import pytest
 
-from heimdall.doctor.finding import State
-from worker.commands.doctor.members import judge_members, judge_tick_time
+from heimdall_apps.cli.commands.doctor.service.members import judge_members, judge_tick_time
+from heimdall_apps.cli.console.finding import State
 
 
 @pytest.mark.parametrize(

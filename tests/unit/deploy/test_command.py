@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from deploy.local.command import run_command
-from worker.stack import LocalStackError
+from heimdall_apps.stack.errors import LocalStackError
 
 
 @pytest.fixture(autouse=True)

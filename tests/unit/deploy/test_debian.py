@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from deploy.local import apt, debian
-from worker.stack import LocalStackError
+from heimdall_apps.stack.errors import LocalStackError
 
 BACKPORTS = "http://mirror.example/backports Debian Debian Backports"
 SECURITY = "http://mirror.example/security Debian Debian-Security"

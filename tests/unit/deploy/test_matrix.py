@@ -14,7 +14,8 @@ import pytest
 from deploy.local.matrix import inside, page, roots
 from deploy.local.matrix.results import RowResult, StepResult, step_result, version_in
 from deploy.local.matrix.rows import ROWS, STEPS, chosen, steps
-from worker.stack import LocalStackError, store
+from heimdall_apps.stack import store
+from heimdall_apps.stack.errors import LocalStackError
 
 JUNIT = """<testsuites><testsuite><testcase name="a"/><testcase name="b"><failure message="no"/></testcase>
 <testcase name="c"><skipped message="no kubectl"/></testcase>

@@ -13,7 +13,7 @@ import pika
 import pytest
 
 from deploy.passwords import SHIPPED, Passwords, site_files
-from heimdall.doctor import passwords as doctor
+from heimdall_apps.cli.commands.doctor import passwords as doctor
 from tests.chaos.cluster import Member
 from tests.support.own_servers import needs_own_servers
 from tests.support.secured import settings_of

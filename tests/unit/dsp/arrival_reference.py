@@ -3,7 +3,7 @@
 import numpy as np
 import numpy.typing as npt
 
-from heimdall.dsp.arrival.spec import ArrivalSpec
+from heimdall.numerics.arrival.spec import ArrivalSpec
 
 Floats = npt.NDArray[np.float64]
 Complex = npt.NDArray[np.complex128]

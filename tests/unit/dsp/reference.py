@@ -7,7 +7,7 @@ interpolation.
 import numpy as np
 import numpy.typing as npt
 
-from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
+from heimdall.numerics.signal.spectrogram.log_mel_spec import LogMelSpec
 
 COSINES = {
     "hann": (0.5, -0.5),

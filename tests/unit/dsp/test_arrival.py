@@ -6,10 +6,10 @@ import numpy as np
 import numpy.typing as npt
 import pytest
 
-from heimdall.dsp.arrival.estimates import ArrivalEstimates
-from heimdall.dsp.arrival.fixed_band.correlator import arrivals
-from heimdall.dsp.arrival.fixed_band.reference import SignalToNoise, own_sigma
-from heimdall.dsp.arrival.spec import ArrivalSpec
+from heimdall.numerics.arrival.estimates import ArrivalEstimates
+from heimdall.numerics.arrival.fixed_band.correlator import arrivals
+from heimdall.numerics.arrival.fixed_band.reference import SignalToNoise, own_sigma
+from heimdall.numerics.arrival.spec import ArrivalSpec
 from tests.unit.dsp.arrival_reference import lag_and_noise, spectra_in_bands
 
 RATE_HZ = 48_000.0

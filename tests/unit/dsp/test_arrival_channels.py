@@ -10,11 +10,11 @@ import pytest
 import scipy.fft
 
 import heimdall
-from heimdall.dsp.arrival import recordings
-from heimdall.dsp.arrival.searching import search
-from heimdall.dsp.arrival.searching.closure import has_second_transmitter
-from heimdall.dsp.arrival.searching.segments import combined
-from heimdall.dsp.arrival.searching.stretch import at_first_sample
+from heimdall.numerics.arrival import recordings
+from heimdall.numerics.arrival.searching import search
+from heimdall.numerics.arrival.searching.measurement.closure import has_second_transmitter
+from heimdall.numerics.arrival.searching.measurement.segments import combined
+from heimdall.numerics.arrival.searching.measurement.stretch import at_first_sample
 from heimdall.simulation import accuracy, waveforms
 from heimdall.simulation.situations import Situation, simulate
 from tests.unit.dsp.test_arrival_search import assert_right, errors, measure, scene

@@ -6,10 +6,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from heimdall.dsp.arrival import recordings
-from heimdall.dsp.arrival.searching.ambiguity import Ambiguity
-from heimdall.dsp.arrival.searching.faults import Fault
-from heimdall.dsp.parallel import mapping_parts
+from heimdall.numerics.arrival import recordings
+from heimdall.numerics.arrival.searching.detection.ambiguity import Ambiguity
+from heimdall.numerics.arrival.searching.faults import Fault
+from heimdall.numerics.signal.parallel import mapping_parts
 from heimdall.simulation import accidents, waveforms
 from tests.unit.dsp.test_arrival_search import (
     RATE_HZ,

@@ -5,8 +5,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from heimdall.dsp.arrival import recordings
-from heimdall.dsp.arrival.searching.comparison import Comparison
+from heimdall.numerics.arrival import recordings
+from heimdall.numerics.arrival.searching.comparison import Comparison
 from tests.unit.dsp.test_arrival_search import assert_right, measure, scene
 
 PARTS, PART = 16, 6_000

@@ -6,13 +6,13 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from heimdall.dsp.arrival import recordings
-from heimdall.dsp.arrival.fixed_band import correlator
-from heimdall.dsp.progress import reporting_progress
-from heimdall.model.arrival_columns import TimingJob, measure_arrivals, required_samples
-from heimdall.model.contract.timing import Timing
+from heimdall.errors.jobs import NonFiniteIq
+from heimdall.inference.contract.timing import Timing
+from heimdall.inference.features.arrival_columns import TimingJob, measure_arrivals, required_samples
+from heimdall.numerics.arrival import recordings
+from heimdall.numerics.arrival.fixed_band import correlator
+from heimdall.numerics.signal.progress import reporting_progress
 from heimdall.simulation.situations import Situation, simulate
-from heimdall.support.job_errors import NonFiniteIq
 from heimdall.wire.transmitter import Transmitter
 
 AUTO = Timing(bands="auto", max_lag_s="auto", max_offset_hz="auto")

@@ -3,7 +3,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heimdall.dsp.crop_pad import crop_or_pad, kept
+from heimdall.numerics.signal.crop_pad import crop_or_pad, kept
 
 
 @pytest.mark.parametrize(

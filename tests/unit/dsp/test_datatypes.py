@@ -3,9 +3,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.dsp import datatypes
-from heimdall.dsp.datatypes import checked, decode, full_scale_fraction
-from heimdall.support.job_errors import MalformedIq, NonFiniteIq
+from heimdall.errors.jobs import MalformedIq, NonFiniteIq
+from heimdall.numerics.signal import datatypes
+from heimdall.numerics.signal.datatypes import checked, decode, full_scale_fraction
 from heimdall.wire.sigmf import Datatype
 
 NAMES = [

@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from heimdall.dsp.spectrogram.mel import Filterbank, mel_filterbank
+from heimdall.numerics.signal.spectrogram.mel import Filterbank, mel_filterbank
 
 RNG = np.random.default_rng(3)
 

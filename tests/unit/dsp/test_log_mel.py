@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.dsp.spectrogram.log_mel import LogMel, empty_filters
-from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec, PeakSpec
+from heimdall.numerics.signal.spectrogram.log_mel import LogMel, empty_filters
+from heimdall.numerics.signal.spectrogram.log_mel_spec import LogMelSpec, PeakSpec
 from tests.unit.dsp import reference
 
 RNG = np.random.default_rng(7)

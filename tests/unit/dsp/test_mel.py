@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heimdall.dsp.spectrogram.mel import bin_frequencies_hz, hz_to_mel, mel_filterbank, mel_to_hz
+from heimdall.numerics.signal.spectrogram.mel import bin_frequencies_hz, hz_to_mel, mel_filterbank, mel_to_hz
 
 SCALES = ["htk", "slaney", "linear"]
 

@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from heimdall.dsp.receiver_features import mean_power, receiver_features
+from heimdall.numerics.signal.receiver_features import mean_power, receiver_features
 
 RATE_HZ = 50_000.0
 

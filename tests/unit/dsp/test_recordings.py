@@ -1,10 +1,10 @@
 import numpy as np
 import pytest
 
-from heimdall.dsp.datatypes import decode, full_scale_fraction
-from heimdall.dsp.receiver_features import receiver_features
-from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
+from heimdall.numerics.signal.datatypes import decode, full_scale_fraction
+from heimdall.numerics.signal.receiver_features import receiver_features
+from heimdall.numerics.signal.spectrogram.log_mel import LogMel
+from heimdall.numerics.signal.spectrogram.log_mel_spec import LogMelSpec
 from heimdall.wire.sigmf import Datatype
 from tests.support.real_data import real_data
 

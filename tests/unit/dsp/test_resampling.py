@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 from scipy.signal import resample_poly
 
-from heimdall.dsp import resampling
-from heimdall.dsp.resampling import resample
+from heimdall.numerics.signal import resampling
+from heimdall.numerics.signal.resampling import resample
 
 
 def noise(length):

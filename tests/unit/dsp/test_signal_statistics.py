@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from heimdall.dsp.signal_statistics import FIGURES, SEGMENT, signal_figures
+from heimdall.numerics.signal.signal_statistics import FIGURES, SEGMENT, signal_figures
 
 SAMPLES = 16 * SEGMENT
 

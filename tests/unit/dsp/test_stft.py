@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 import scipy.signal
 
-from heimdall.dsp.spectrogram.stft import frame_power, frames_of, n_bins, periodic_window, transform_window
+from heimdall.numerics.signal.spectrogram.stft import frame_power, frames_of, n_bins, periodic_window, transform_window
 from tests.unit.dsp import reference
 
 RNG = np.random.default_rng(20)

@@ -6,8 +6,8 @@ import heimdall
 from docs import measured
 from examples.kiwi import TRANSMITTER
 from examples.kiwi.__main__ import RECORDINGS, WINDOWS, load, locate, main
+from heimdall.inference.builtin.export import write_solver
 from heimdall.simulation import accuracy
-from heimdall.solver.export import write_solver
 from tests.support.real_data import real_data
 
 

@@ -11,11 +11,11 @@ from examples.training.features import capture_of
 from examples.training.mmse import errors_m
 from examples.training.model_file import INPUTS, OUTPUTS, read_contract
 from heimdall import Preprocessor
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.files import file_digest
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.model.files import file_digest
 from heimdall.simulation.network import NETWORKS, Network
 from heimdall.simulation.scenes import fresh_draws, fresh_scenes
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.load.loading import LoadOptions, load_version
 from worker.rollout.versions import VersionRecord
 
 pytestmark = pytest.mark.parametrize("network", NETWORKS.values(), ids=NETWORKS.keys())

@@ -24,10 +24,10 @@ from examples.training.model_file import OUTPUTS, read_contract
 from heimdall import Preprocessor
 from heimdall.evaluation.labels import find_labelled
 from heimdall.evaluation.report import METRICS
-from heimdall.files.load import load
-from heimdall.model.files import file_digest
+from heimdall.inference.model.files import file_digest
+from heimdall.inputs.files.load import load
 from heimdall.simulation.scenes import FreshScene
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.load.loading import LoadOptions, load_version
 from worker.rollout.versions import VersionRecord
 
 RECEIVERS = 9

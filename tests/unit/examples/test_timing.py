@@ -14,15 +14,15 @@ from bench.accuracy.timing.faults import FAULTS, clocks
 from bench.accuracy.timing.locating import load, locate
 from examples.demo import MODELS
 from examples.timing.model_file import contract
-from heimdall.geo.wgs84 import geodesic_distance_m
-from heimdall.jobs.reading import read_sigmf
-from heimdall.model.contract.document import METADATA_KEY, ModelContract
-from heimdall.model.model import Model
-from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.inference.builtin.solver import VOICE, build
+from heimdall.inference.contract.document import METADATA_KEY, ModelContract
+from heimdall.inference.model.model import Model
+from heimdall.inference.model.session import OnnxSession, SessionOptions
+from heimdall.inference.parsing.reading import read_sigmf
+from heimdall.numerics.geo.wgs84 import geodesic_distance_m
 from heimdall.simulation.network import NETWORKS, TORINO, Network
 from heimdall.simulation.scenes import fresh_scenes
 from heimdall.simulation.simulator import SAMPLE_RATE_HZ, Conditions, with_echoes
-from heimdall.solver.solver import VOICE, build
 
 
 def test_simulated_reflection_adds_a_quarter_of_the_signal_power() -> None:

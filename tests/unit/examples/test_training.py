@@ -14,7 +14,7 @@ from examples.training import model, train  # noqa: E402 - only where PyTorch is
 from examples.training.features import capture_of  # noqa: E402
 from examples.training.model_file import contract  # noqa: E402
 from heimdall import Preprocessor  # noqa: E402
-from heimdall.jobs.reading import read_sigmf  # noqa: E402
+from heimdall.inference.parsing.reading import read_sigmf  # noqa: E402
 from heimdall.simulation.network import TORINO  # noqa: E402
 from heimdall.simulation.propagation import Scenes  # noqa: E402
 from heimdall.simulation.scenes import fresh_draws, fresh_scenes  # noqa: E402

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from worker.feedback.departures import FIRST_BLOCKS, Figure, History, Where, judge_block
+from worker.feedback.receivers.departures import FIRST_BLOCKS, Figure, History, Where, judge_block
 
 BLOCK = 30
 PAST = 3

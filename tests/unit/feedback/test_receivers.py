@@ -10,18 +10,18 @@ import pytest
 from scipy.special import softmax
 from structlog.testing import capture_logs
 
-from heimdall.geo.wgs84 import enu_to_wgs84
-from heimdall.locating.loading import load_model
-from heimdall.model.session import SessionOptions
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.model.loading import load_model
+from heimdall.inference.model.session import SessionOptions
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84
 from tests.support import powder
 from tests.support.receiver_faults import NAME, jobs, with_fault
 from tests.support.runs import located
 from tests.unit.jobs.messages import Message
-from worker.feedback.departures import PAST_BLOCKS, PAST_INTERVAL_S
-from worker.feedback.readings import Reading, Scene, scene_of
-from worker.feedback.receivers import BLOCK_JOBS, MAX_RECEIVERS, ReceiverHealth
-from worker.feedback.sites import TURNS_S
+from worker.feedback.receivers.departures import PAST_BLOCKS, PAST_INTERVAL_S
+from worker.feedback.receivers.health import BLOCK_JOBS, MAX_RECEIVERS, ReceiverHealth
+from worker.feedback.receivers.readings import Reading, Scene, scene_of
+from worker.feedback.receivers.sites import TURNS_S
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion
 from worker.telemetry.metrics import Metrics

@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 
 from heimdall import CaptureError, ReadOptions, Window, load
-from heimdall.files.folders import files_in
-from heimdall.files.sources import check, open_sources
-from heimdall.files.windows import Windows
-from heimdall.receivers.table import read_receivers
+from heimdall.inputs.files.folders import files_in
+from heimdall.inputs.files.formats import check, open_sources
+from heimdall.inputs.files.windows import Windows
+from heimdall.inputs.receivers.table import read_receivers
 from tests.support.odd_recordings import write_odd_recordings
 
 NOON = "2024-01-01T00:00:00.000000000Z"

@@ -7,8 +7,8 @@ import orjson
 import pytest
 
 from heimdall import ReadOptions, Window, load
-from heimdall.files.sources import open_sources
-from heimdall.files.windows import Windows
+from heimdall.inputs.files.formats import open_sources
+from heimdall.inputs.files.windows import Windows
 from heimdall.wire.time import parse_datetime_ns
 from tests.unit.files.test_sigmf_collection import EPOCH_NS, on_air, write_stream
 

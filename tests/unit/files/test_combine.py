@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 from heimdall import CaptureError, ReadOptions, Window, load, load_together, locate, read_receivers, receiver
-from heimdall.files.combine import is_one_scene, open_together
-from heimdall.files.sources import check
+from heimdall.inputs.files.combine import is_one_scene, open_together
+from heimdall.inputs.files.formats import check
 from heimdall.wire.time import parse_datetime_ns
 from tests.unit.files.test_formats import kiwi
 from tests.unit.files.test_recordings_in_the_wild import write

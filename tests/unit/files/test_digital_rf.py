@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 
 from heimdall import CaptureError, ReadOptions, Window, load
-from heimdall.commands.publish_windows import Publishing, RecordingOptions
-from heimdall.files.folders import WatchedFolder
-from heimdall.files.readers import digital_rf
-from heimdall.files.sources import open_sources
-from heimdall.files.windows import Windows
-from heimdall.watching.journal import Journal
+from heimdall.inputs.files.folders import WatchedFolder
+from heimdall.inputs.files.formats import open_sources
+from heimdall.inputs.files.readers import digital_rf
+from heimdall.inputs.files.windows import Windows
+from heimdall.inputs.watching.journal import Journal
+from heimdall_apps.cli.commands.publish.windows import Publishing, RecordingOptions
 
 h5py = pytest.importorskip("h5py")
 

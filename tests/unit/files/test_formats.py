@@ -15,13 +15,13 @@ from scipy.io import savemat
 from typer.testing import CliRunner
 
 from heimdall import CaptureError, ReadOptions, Window, load, receiver
-from heimdall.cli import app
-from heimdall.files.folders import files_in
-from heimdall.files.readers import arrays
-from heimdall.files.readers.hints import hints_in_name
-from heimdall.files.readers.raw_iq import BY_SUFFIX
-from heimdall.files.readers.wav import open_wav
-from heimdall.files.sources import FORMATS
+from heimdall.inputs.files.folders import files_in
+from heimdall.inputs.files.formats import FORMATS
+from heimdall.inputs.files.readers import arrays
+from heimdall.inputs.files.readers.hints import hints_in_name
+from heimdall.inputs.files.readers.raw_iq import BY_SUFFIX
+from heimdall.inputs.files.readers.wav import open_wav
+from heimdall_apps.cli.main import app
 from tests.support.gnuradio import gr_header
 
 RATE, LENGTH, TONE_HZ, FREQUENCY = 48_000.0, 4096, 9000.0, 145_500_000.0

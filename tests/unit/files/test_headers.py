@@ -13,8 +13,8 @@ import pytest
 import sigmf
 
 from heimdall import Capture, CaptureError, ReadOptions, load, receiver
-from heimdall.files.folders import files_in
-from heimdall.files.sources import open_sources
+from heimdall.inputs.files.folders import files_in
+from heimdall.inputs.files.formats import open_sources
 from heimdall.wire.transmitter import Transmitter
 from tests.support.gnuradio import gr_header
 from tests.unit.files import test_formats as made

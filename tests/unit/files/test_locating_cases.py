@@ -11,7 +11,7 @@ import pytest
 from geographiclib.geodesic import Geodesic
 from typer.testing import CliRunner
 
-from heimdall.cli import app
+from heimdall_apps.cli.main import app
 from tests.support.hard_scenes import write_scene
 
 CHI_SQUARED_95 = 5.991

@@ -1,6 +1,6 @@
 """Tests for merging notes about input files before they are printed."""
 
-from heimdall.files.notes import merged_notes
+from heimdall.inputs.files.notes import merged_notes
 
 
 def test_identical_notes_about_several_files_are_merged() -> None:

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from heimdall import Capture, CaptureError, ReadOptions, Window, load, load_together
-from heimdall.files.load import load_scenes
-from heimdall.files.notes import Routine, log_notes
+from heimdall.inputs.files.load import load_scenes
+from heimdall.inputs.files.notes import Routine, log_notes
 from tests.unit.files.test_scenes import LISTED, NAMES, RATE, STATIONS, ids, kiwi, scene, sigmf
 
 SECOND = 10**9

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from heimdall import CaptureError, ReadOptions, Window, load, receiver
-from heimdall.files.load import JOB_BYTES
+from heimdall.inputs.files.load import JOB_BYTES
 
 RATE = ReadOptions(sample_rate=1e6)
 

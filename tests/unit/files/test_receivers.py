@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from heimdall.errors import CaptureError
-from heimdall.receivers.table import read_receivers
+from heimdall.inputs.receivers.table import read_receivers
 
 TABLE = "name,latitude,longitude,altitude\nCuorgnè,45.391,7.65,414\nTorino,45.044,7.672,250\n"
 READ = [("Cuorgnè", (7.65, 45.391, 414.0)), ("Torino", (7.672, 45.044, 250.0))]

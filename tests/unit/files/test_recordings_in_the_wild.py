@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from heimdall import CaptureError, ReadOptions, load
-from heimdall.files.folders import files_in
-from heimdall.files.sources import check, open_sources
-from heimdall.files.windows import Windows
+from heimdall.inputs.files.folders import files_in
+from heimdall.inputs.files.formats import check, open_sources
+from heimdall.inputs.files.windows import Windows
 
 RATE = 48_000
 LENGTH = 4096

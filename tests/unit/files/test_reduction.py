@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from heimdall import Capture, ReadOptions, Window, receiver
-from heimdall.files.load import fit, load_scenes
+from heimdall.inputs.files.load import fit, load_scenes
 from heimdall.wire.time import parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 from tests.unit.files.test_scenes import NAMES, kiwi, scene
@@ -121,7 +121,7 @@ def test_in_memory_capture_is_reduced_to_the_size_limit():
 
 def test_chunked_alignment_is_seamless_and_avoids_copies(tmp_path, monkeypatch):
     """Aligning recordings in chunks needs little more memory than the result itself."""
-    monkeypatch.setattr("heimdall.dsp.streamed._PIECE_SAMPLES", 4096)
+    monkeypatch.setattr("heimdall.numerics.signal.streamed._PIECE_SAMPLES", 4096)
     files = [kiwi(tmp_path, name, range(400), rate=12_001 + n / 10) for n, name in enumerate(NAMES[:3])]
     options = ReadOptions(receivers=scene(files).capture.receivers)
     tracemalloc.start()

@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 from heimdall import ReadOptions, load
-from heimdall.files.load import JOB_BYTES
-from heimdall.files.notes import Reduced
+from heimdall.inputs.files.load import JOB_BYTES
+from heimdall.inputs.files.notes import Reduced
 
 
 @pytest.mark.parametrize("warn", [True, False])

@@ -8,14 +8,14 @@ import numpy as np
 import pytest
 
 from heimdall import CaptureError, Loaded, ReadOptions, Window, cut, load, receiver
-from heimdall.commands.common.file_options import FileOptions
-from heimdall.files.combine import open_scenes
-from heimdall.files.load import load_scenes
-from heimdall.files.windows import Stretch
-from heimdall.receivers.names import named_in
-from heimdall.receivers.table import read_receivers
+from heimdall.inputs.files.combine import open_scenes
+from heimdall.inputs.files.load import load_scenes
+from heimdall.inputs.files.windows import Stretch
+from heimdall.inputs.receivers.names import named_in
+from heimdall.inputs.receivers.table import read_receivers
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
+from heimdall_apps.cli.options.file_options import FileOptions
 from tests.unit.files.test_formats import chunk, fmt, riff
 
 NAMES = ("Torino", "Genova", "Milano", "Aosta")

@@ -8,8 +8,8 @@ import orjson
 import pytest
 
 from heimdall import CaptureError, ReadOptions, Window, load
-from heimdall.files.sources import open_sources
-from heimdall.files.windows import Windows
+from heimdall.inputs.files.formats import open_sources
+from heimdall.inputs.files.windows import Windows
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 
 EPOCH_NS: Final = parse_datetime_ns("2020-08-13T06:52:20Z")

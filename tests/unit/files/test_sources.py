@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from heimdall import Capture, CaptureError, ReadOptions, cut
-from heimdall.files.folders import files_in, identity, slug
-from heimdall.files.sources import Source, open_sources
-from heimdall.files.windows import Stretch, Windows
+from heimdall.inputs.files.folders import files_in, identity, slug
+from heimdall.inputs.files.formats import Source, open_sources
+from heimdall.inputs.files.windows import Stretch, Windows
 
 RATE = 8000.0
 

@@ -13,13 +13,13 @@ import numpy as np
 import pytest
 
 from heimdall import CaptureError, LocalizationError, ReadOptions, Window, cut, locate
-from heimdall.dsp import streamed
-from heimdall.dsp.arrival.recordings import AlignedRecordings
-from heimdall.dsp.datatypes import decode
-from heimdall.dsp.streamed import Oscillator, StreamedSamples
-from heimdall.files import samples
-from heimdall.files.load import load_scenes
-from heimdall.locating.captures import read_capture
+from heimdall.client.in_process.captures import read_capture
+from heimdall.inputs.files import samples
+from heimdall.inputs.files.load import load_scenes
+from heimdall.numerics.arrival.recordings import AlignedRecordings
+from heimdall.numerics.signal import streamed
+from heimdall.numerics.signal.datatypes import decode
+from heimdall.numerics.signal.streamed import Oscillator, StreamedSamples
 from heimdall.wire.sigmf import Datatype
 from tests.support.captures import simulated
 from tests.unit.files.test_formats import write_sigmf
@@ -37,14 +37,14 @@ def both(monkeypatch):
     def load(files, options):
         (held,) = load_scenes(files, options, None)
         with monkeypatch.context() as patch:
-            patch.setattr("heimdall.files.load.HELD_SAMPLES", 0)
+            patch.setattr("heimdall.inputs.files.load.HELD_SAMPLES", 0)
             (long,) = load_scenes(files, options, None)
         assert isinstance(long.capture.samples, StreamedSamples)
         assert (long.capture.capture_time, long.start_s) == (held.capture.capture_time, held.start_s)
         assert long.capture.receivers == held.capture.receivers
         return held.capture, long.capture
 
-    for module in ("jobs.recording", "locating.captures"):
+    for module in ("inference.parsing.recording", "client.in_process.captures"):
         monkeypatch.setattr(f"heimdall.{module}.HELD_SAMPLES", 0)
     monkeypatch.setattr(streamed, "_PIECE_SAMPLES", 1500)
     return load
@@ -138,7 +138,7 @@ def test_a_streamed_recording_gives_the_same_fix_and_is_never_read_whole(tmp_pat
     (tmp_path / "iq.cs16").write_bytes(scene.body())
     options = ReadOptions(scene.sample_rate, scene.center_frequency, receivers=scene.receivers, time_sigma_ns=100.0)
     held, long = both([tmp_path / "iq.cs16"], options)
-    monkeypatch.setattr("heimdall.jobs.recording._LARGEST_DECODED_BYTES", 0)
+    monkeypatch.setattr("heimdall.inference.parsing.recording._LARGEST_DECODED_BYTES", 0)
     expected, found = locate(held), locate(long)
     assert (found.position, found.covariance_m2) == (expected.position, expected.covariance_m2)
     (tmp_path / "iq.cs16").write_bytes(scene.body()[:-2] + b"\x55\x01")

@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 
 from heimdall import ReadOptions
-from heimdall.files import folders
-from heimdall.files.folders import identity
-from heimdall.files.windows import Stretch
-from heimdall.watching import scenes
-from heimdall.watching.journal import Journal
-from heimdall.watching.scenes import WAIT_S, SceneWatcher
+from heimdall.inputs.files import folders
+from heimdall.inputs.files.folders import identity
+from heimdall.inputs.files.windows import Stretch
+from heimdall.inputs.watching import scenes
+from heimdall.inputs.watching.journal import Journal
+from heimdall.inputs.watching.scenes import WAIT_S, SceneWatcher
 from tests.unit.files.test_scenes import CENTRE, LISTED, NAMES, RATE, STATIONS, kiwi, sigmf
 
 SETTLED_S = 2.0

@@ -9,7 +9,7 @@ import pytest
 from scipy.io import savemat
 
 from heimdall import CaptureError, ReadOptions, load
-from heimdall.files.readers import variables
+from heimdall.inputs.files.readers import variables
 
 RATE, LIMIT = 48_000.0, 64 * 1024**2
 MEASURED = """

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from heimdall import ReadOptions
-from heimdall.files import folders
+from heimdall.inputs.files import folders
 from tests.support.waiting import until
 
 SETTLED_S = 2.0

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heimdall import Capture, CaptureError, cut
-from heimdall.files.windows import Windows
+from heimdall.inputs.files.windows import Windows
 from heimdall.wire.time import parse_datetime_ns
 
 MILLISECONDS = st.integers(1, 5000).map(lambda number: number / 1000)

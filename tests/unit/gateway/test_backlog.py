@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from heimdall.gateway.backlog import Asker, Backlog
+from heimdall_apps.gateway.backlog import Asker, Backlog
 
 TIMEOUT_S = 30.0
 

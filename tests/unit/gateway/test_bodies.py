@@ -6,9 +6,9 @@ from contextlib import ExitStack
 import pytest
 from fastapi import Request
 
-from heimdall.gateway.bodies import Bodies
-from heimdall.gateway.options import GatewayLimits
-from heimdall.gateway.problems import GatewayProblem
+from heimdall_apps.gateway.bodies import Bodies
+from heimdall_apps.gateway.options import GatewayLimits
+from heimdall_apps.gateway.problems import GatewayProblem
 
 CHUNK = 100_000
 MIB = 2**20

@@ -12,9 +12,9 @@ from starlette.types import Receive, Scope, Send
 from uvicorn import Config
 from uvicorn.server import ServerState
 
-from heimdall.gateway.connections import Connections
-from heimdall.gateway.metrics import GatewayMetrics
-from heimdall.gateway.options import HOLD_BACK, GatewayLimits
+from heimdall_apps.gateway.connections import Connections
+from heimdall_apps.gateway.metrics import GatewayMetrics
+from heimdall_apps.gateway.options import HOLD_BACK, GatewayLimits
 
 COUNT = 1_000
 CHUNKED = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"

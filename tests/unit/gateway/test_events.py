@@ -9,12 +9,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from heimdall.amqp.backlog import Backlog
-from heimdall.amqp.subscriber import RawEvent
+from heimdall.client.transport.backlog import Backlog
+from heimdall.client.transport.subscriber import RawEvent
 from heimdall.errors import BrokerUnreachable
-from heimdall.gateway import events
-from heimdall.gateway.events import EventHub, Listener
-from heimdall.gateway.tokens import Caller, Role
+from heimdall_apps.gateway import events
+from heimdall_apps.gateway.events import EventHub, Listener
+from heimdall_apps.gateway.tokens import Caller, Role
 
 CALLER = Caller("everybody", Role.OPERATE, "amqp://localhost", None)
 

@@ -4,8 +4,8 @@ import tracemalloc
 
 import pytest
 
-from heimdall.gateway.problems import GatewayProblem
-from heimdall.gateway.uploads import FormPart, read_form
+from heimdall_apps.gateway.problems import GatewayProblem
+from heimdall_apps.gateway.uploads import FormPart, read_form
 
 TYPE = "multipart/form-data; boundary=xyz"
 

@@ -9,12 +9,12 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.gateway.app import make_app
-from heimdall.gateway.options import GatewayOptions
-from heimdall.gateway.problems import GatewayProblem
-from heimdall.gateway.service import Gateway
-from heimdall.gateway.workers import WorkerPages
+from heimdall_apps.cli.main import app
+from heimdall_apps.gateway.app import make_app
+from heimdall_apps.gateway.options import GatewayOptions
+from heimdall_apps.gateway.problems import GatewayProblem
+from heimdall_apps.gateway.service import Gateway
+from heimdall_apps.gateway.workers import WorkerPages
 
 
 def served(*origins: str, **transport: Any) -> httpx.AsyncClient:
@@ -33,7 +33,7 @@ def started_with(monkeypatch: pytest.MonkeyPatch) -> list[GatewayOptions]:
     async def serve(served: GatewayOptions, *_: Any) -> None:
         options.append(served)
 
-    monkeypatch.setattr("heimdall.gateway.server.serve", serve)
+    monkeypatch.setattr("heimdall_apps.gateway.server.serve", serve)
     return options
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from heimdall.gateway.events import EventHub
-from heimdall.gateway.problems import GatewayProblem
-from heimdall.gateway.tokens import Caller, Role
+from heimdall_apps.gateway.events import EventHub
+from heimdall_apps.gateway.problems import GatewayProblem
+from heimdall_apps.gateway.tokens import Caller, Role
 
 URL = "amqp://localhost"
 

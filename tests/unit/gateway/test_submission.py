@@ -6,13 +6,13 @@ from unittest.mock import ANY, AsyncMock
 import httpx
 import pytest
 
-from heimdall.amqp.replies import RawReply
-from heimdall.amqp.rpc import RpcClient
+from heimdall.client.transport.replies import RawReply
+from heimdall.client.transport.rpc import RpcClient
 from heimdall.errors import LocalizationTimeout
-from heimdall.gateway.service import Gateway
-from heimdall.gateway.tokens import Caller
-from heimdall.gateway.workers import WorkerPages
 from heimdall.wire.job import CALLER_HEADER, PROBLEM_CONTENT_TYPE
+from heimdall_apps.gateway.service import Gateway
+from heimdall_apps.gateway.tokens import Caller
+from heimdall_apps.gateway.workers import WorkerPages
 from tests.support.models import metadata, tone
 from tests.unit.gateway.test_pages import served
 
@@ -119,7 +119,7 @@ async def test_ground_truth_may_include_an_uncertainty(ask: AsyncMock, monkeypat
 
 async def test_overloaded_gateway_publishes_only_normal_jobs(ask: AsyncMock, monkeypatch: pytest.MonkeyPatch) -> None:
     """A refusal says when to come back."""
-    monkeypatch.setattr("heimdall.gateway.backlog.Backlog.excess_s", lambda *_: 6.5)
+    monkeypatch.setattr("heimdall_apps.gateway.backlog.Backlog.excess_s", lambda *_: 6.5)
     answer = await post(json=ARRIVALS)
     assert (answer.status_code, answer.headers["retry-after"]) == (429, "7")
     assert answer.json().items() >= {"code": "too_many_requests", "reason": "overloaded", "retriable": True}.items()
@@ -149,6 +149,8 @@ async def test_a_result_that_can_be_collected_is_judged_by_the_gateways_timeout(
     monkeypatch: pytest.MonkeyPatch, headers: dict, query: dict, *, is_patient: bool
 ) -> None:
     """Behind a backlog of 5 s, a request with `timeout_s=1` is refused only if a late answer is useless."""
-    monkeypatch.setattr("heimdall.gateway.backlog.Backlog.excess_s", lambda _, asker, __: max(5 - asker.timeout_s, 0))
+    monkeypatch.setattr(
+        "heimdall_apps.gateway.backlog.Backlog.excess_s", lambda _, asker, __: max(5 - asker.timeout_s, 0)
+    )
     answer = await post(json=ARRIVALS, headers=headers, params=query | {"timeout_s": 1})
     assert answer.status_code == (200 if is_patient else 429)

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 from heimdall.errors import CaptureError
-from heimdall.gateway.problems import GatewayProblem
-from heimdall.gateway.query import JobQuery
-from heimdall.gateway.uploads import FormPart, read_files
+from heimdall_apps.gateway.problems import GatewayProblem
+from heimdall_apps.gateway.query import JobQuery
+from heimdall_apps.gateway.uploads import FormPart, read_files
 
 QUERY = JobQuery.of(b"sample_rate=1M")
 

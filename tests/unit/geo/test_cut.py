@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 import shapely
 
-from heimdall.geo.cut import bounding_box, cut_at_antimeridian, enclosing_box
+from heimdall.numerics.geo.cut import bounding_box, cut_at_antimeridian, enclosing_box
 from tests.support.rfc7946 import assert_exterior_ring
 
 SQUARE = np.array([[179.0, -1.0], [-179.0, -1.0], [-179.0, 1.0], [179.0, 1.0], [179.0, -1.0]])

@@ -5,7 +5,13 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from heimdall.geo.ellipse import ErrorEllipse, chi_square_scale, error_ellipses, is_positive_definite, principal_axes
+from heimdall.numerics.geo.ellipse import (
+    ErrorEllipse,
+    chi_square_scale,
+    error_ellipses,
+    is_positive_definite,
+    principal_axes,
+)
 
 
 def covariance(major, minor, theta_deg):

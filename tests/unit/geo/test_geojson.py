@@ -9,10 +9,10 @@ import shapely
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.geo.ellipse import ErrorEllipse, chi_square_scale, error_ellipses, principal_axes
-from heimdall.geo.geojson import FixIdentity, feature_collections
-from heimdall.geo.ring import RING_POINTS
-from heimdall.geo.wgs84 import enu_to_wgs84
+from heimdall.numerics.geo.ellipse import ErrorEllipse, chi_square_scale, error_ellipses, principal_axes
+from heimdall.numerics.geo.geojson import FixIdentity, feature_collections
+from heimdall.numerics.geo.ring import RING_POINTS
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84
 from tests.support.rfc7946 import assert_rfc7946
 
 DRAWS = 20_000

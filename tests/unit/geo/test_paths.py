@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 from pyproj import Transformer
 
-from heimdall.geo import paths
-from heimdall.geo.wgs84 import enu_to_wgs84
+from heimdall.numerics.geo import paths
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84
 
 ORIGINS = [(48.0, 11.0), (-33.0, 179.9), (89.9, 0.0), (0.0, -70.0)]
 AZIMUTHS = np.linspace(0, 2 * np.pi, 12)

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from heimdall.geo.receiver_geometry import azimuthal_gap_deg, dilution, directions, second_position
-from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m, wgs84_to_enu
+from heimdall.numerics.geo.receiver_geometry import azimuthal_gap_deg, dilution, directions, second_position
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84, geodesic_distance_m, wgs84_to_enu
 
 
 def places(latitude: float, longitude: float, azimuths_deg: list[float], distance_m: float = 20_000.0) -> np.ndarray:

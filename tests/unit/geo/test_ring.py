@@ -6,7 +6,7 @@ import shapely
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.geo.ring import (
+from heimdall.numerics.geo.ring import (
     MAX_SEMI_AXIS_M,
     Ring,
     antimeridian_crossings,
@@ -15,7 +15,7 @@ from heimdall.geo.ring import (
     ellipse_rings,
     round_degrees,
 )
-from heimdall.geo.wgs84 import geodesic_distance_m, wgs84_to_enu
+from heimdall.numerics.geo.wgs84 import geodesic_distance_m, wgs84_to_enu
 from tests.support.rfc7946 import assert_exterior_ring, decimals
 
 

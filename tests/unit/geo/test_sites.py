@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from pyproj import Transformer
 
-from heimdall.geo.sites import east_north_up_m
+from heimdall.numerics.geo.sites import east_north_up_m
 
 
 @pytest.mark.parametrize("origin", [(7.68, 45.07, 240.0), (-70.6, -33.4, 0.0), (179.9, 78.0, 3000.0)])

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heimdall.geo.wgs84 import (
+from heimdall.numerics.geo.wgs84 import (
     NEAR_LATITUDE_DEG,
     NEAR_M,
     destination,

@@ -6,13 +6,13 @@ import pytest
 from geographiclib.geodesic import Geodesic
 
 from heimdall import CaptureError, read_receivers
-from heimdall.geo.degrees import parse_degrees
-from heimdall.geo.local_frame import LocalFrame
-from heimdall.geo.maidenhead import cell_of, locator
-from heimdall.receivers.given import parse_receiver
-from heimdall.receivers.listed import names_of
-from heimdall.receivers.table import position_cells
-from heimdall.text.quantities import parse_place
+from heimdall.inputs.receivers.given import parse_receiver
+from heimdall.inputs.receivers.listed import names_of
+from heimdall.inputs.receivers.table import position_cells
+from heimdall.inputs.text.quantities import parse_place
+from heimdall.numerics.geo.degrees import parse_degrees
+from heimdall.numerics.geo.local_frame import LocalFrame
+from heimdall.numerics.geo.maidenhead import cell_of, locator
 
 
 @pytest.fixture

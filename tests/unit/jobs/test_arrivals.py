@@ -6,12 +6,12 @@ import numpy as np
 import pytest
 
 from examples.demo import MODELS
+from heimdall.client.in_process.file_model import FileModel
+from heimdall.client.local import Locator
 from heimdall.errors import LocalizationError
-from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.local import Locator
-from heimdall.locating.file_model import FileModel
-from heimdall.solver import BUILTIN
-from heimdall.support.job_errors import MalformedMetadata
+from heimdall.errors.jobs import MalformedMetadata
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.parsing.reading import read_json, read_sigmf
 from heimdall.wire.job import Arrivals, JobHeaders
 from heimdall.wire.transmitter import Transmitter
 from tests.support.networks import NS_PER_M, UNIX_NS, Layout, builtin

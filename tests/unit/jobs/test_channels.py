@@ -7,9 +7,9 @@ import struct
 import numpy as np
 import pytest
 
-from heimdall.jobs.reading import read_sigmf
-from heimdall.jobs.recording import decode_capture
-from heimdall.support.job_errors import ClaimMissing, MalformedIq, TooLarge
+from heimdall.errors.jobs import ClaimMissing, MalformedIq, TooLarge
+from heimdall.inference.parsing.reading import read_sigmf
+from heimdall.inference.parsing.recording import decode_capture
 from tests.support.models import metadata
 from worker.jobs.channels import joined
 

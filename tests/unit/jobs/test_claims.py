@@ -17,7 +17,7 @@ from weakref import ref
 import pytest
 from pydantic import ValidationError
 
-from heimdall.support.job_errors import ClaimMissing, ClaimRefused, ClaimUnavailable, JobError
+from heimdall.errors.jobs import ClaimMissing, ClaimRefused, ClaimUnavailable, JobError
 from heimdall.wire.claim import Claim
 from heimdall.wire.problems import ErrorCode
 from tests.support.models import metadata

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heimdall.support.job_errors import MalformedEnvelope, TooLarge
+from heimdall.errors.jobs import MalformedEnvelope, TooLarge
 from worker.jobs.encoding import decode_body, encoding_of
 
 LIMIT = 100_000

@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
-from heimdall.jobs import reading
-from heimdall.jobs.json_iq import read_json_iq
-from heimdall.support.job_errors import JobError
+from heimdall.errors.jobs import JobError
+from heimdall.inference.parsing import reading
+from heimdall.inference.parsing.json_iq import read_json_iq
 
 pytest.importorskip("simdjson", reason="pysimdjson has no wheel for this platform")
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from heimdall.jobs.reading import read_sigmf
-from heimdall.support.job_errors import MalformedMetadata
+from heimdall.errors.jobs import MalformedMetadata
+from heimdall.inference.parsing.reading import read_sigmf
 from heimdall.wire.sigmf import SigmfMetadata
 
 GLOBAL = '"global": {"core:datatype": "ci8", "core:sample_rate": 48000, "core:version": "1.2.0"}'

@@ -5,9 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.jobs.reading import MAX_KNOWN_BYTES, read_json, read_sigmf
-from heimdall.jobs.recording import decode_capture
-from heimdall.support.job_errors import (
+from heimdall.errors.jobs import (
     JobError,
     MalformedIq,
     MalformedMetadata,
@@ -15,6 +13,8 @@ from heimdall.support.job_errors import (
     TooLarge,
     UnsupportedDatatype,
 )
+from heimdall.inference.parsing.reading import MAX_KNOWN_BYTES, read_json, read_sigmf
+from heimdall.inference.parsing.recording import decode_capture
 from heimdall.wire.problems import ErrorCode
 from tests.support.graphs import metadata, receivers, tone
 

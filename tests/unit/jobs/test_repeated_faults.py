@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from heimdall.jobs.reading import read_json
-from heimdall.support.job_errors import JobError, MalformedMetadata
+from heimdall.errors.jobs import JobError, MalformedMetadata
+from heimdall.inference.parsing.reading import read_json
 
 ODD = [None, "433.5M", 17, -1.5, [], {}, [[1]], {"a/b": 1}]
 

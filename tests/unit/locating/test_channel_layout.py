@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import heimdall
-from heimdall.geo.wgs84 import distance_m
+from heimdall.numerics.geo.wgs84 import distance_m
 
 SITES = [(45.2137, 7.5212), (45.0342, 7.5028), (44.9261, 7.8538), (45.1823, 7.8814), (45.1017, 7.6931)]
 TRANSMITTER = (45.06, 7.62)

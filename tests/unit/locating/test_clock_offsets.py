@@ -7,7 +7,7 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from heimdall.dsp.arrival.searching.comparison import Comparison
+from heimdall.numerics.arrival.searching.comparison import Comparison
 from tests.support import rooftops
 from tests.support.rooftops import PLACE_M, locate, record
 from tests.support.room import error_m

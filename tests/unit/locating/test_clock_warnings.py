@@ -63,7 +63,7 @@ def test_delay_that_multipath_could_explain_gives_no_clock_warning():
 
 def test_clock_check_is_skipped_for_consistent_fixes():
     """The clock check adds no cost to a job whose delays are consistent."""
-    with patch("heimdall.locating.quality.impossible_delays") as check:
+    with patch("heimdall.inference.quality.assessment.impossible_delays") as check:
         fix_with_birch_late(0)
     check.assert_not_called()
 

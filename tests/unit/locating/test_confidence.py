@@ -3,7 +3,7 @@ import math
 import numpy as np
 import pytest
 
-from heimdall.locating.confidence import CONFIDENCE_RADIUS_M, default_confidence
+from heimdall.inference.fields.confidence import CONFIDENCE_RADIUS_M, default_confidence
 
 
 @pytest.mark.parametrize("ratio", [1, 2, 10, 1e4])

@@ -10,7 +10,7 @@ import pytest
 import heimdall
 from bench.accuracy.timing import mistakes
 from bench.accuracy.timing.situations import DOUBTS, measure
-from heimdall.geo.wgs84 import distance_m
+from heimdall.numerics.geo.wgs84 import distance_m
 from heimdall.simulation import accuracy
 from heimdall.simulation.situations import Situation, simulate
 from heimdall.wire.warnings import WARNING_TABLE, WarningCode

@@ -59,7 +59,7 @@ def test_invalid_arguments_give_specific_errors(files):
 )
 def test_a_command_does_not_import_what_it_does_not_use(arguments, unused):
     """Unused modules are not imported, because imports dominate the run time of a short command."""
-    line = [sys.executable, "-X", "importtime", "-m", "heimdall.cli", *arguments]
+    line = [sys.executable, "-X", "importtime", "-m", "heimdall_apps.cli", *arguments]
     imported = [
         entry.rpartition("|")[2].strip()
         for entry in subprocess.run(line, capture_output=True, text=True, check=False).stderr.splitlines()

@@ -14,13 +14,13 @@ import onnx
 import pytest
 from blake3 import blake3
 
-from heimdall import local
-from heimdall.amqp.job_message import make_job
-from heimdall.capture import Capture
+from heimdall.client import local
+from heimdall.client.in_process import file_model
+from heimdall.client.local import Locator, locate
+from heimdall.client.transport.job_message import make_job
 from heimdall.errors import CaptureError, LocalizationError, ModelRejected
-from heimdall.jobs.digests import input_digest
-from heimdall.local import Locator, locate
-from heimdall.locating import file_model
+from heimdall.inference.parsing.digests import input_digest
+from heimdall.inputs.job.capture import Capture
 from tests.support.captures import simulated, windows
 from tests.support.models import SAMPLE_RATE, contract, expected_position, tone, write_model
 from tests.support.networks import Layout
@@ -128,7 +128,7 @@ def test_missing_onnxruntime_gives_an_installation_hint(monkeypatch):
 def test_locator_does_not_import_service_dependencies():
     """Service libraries are not imported, because imports dominate the run time of a short command."""
     program = (
-        "import sys; from heimdall.local import Locator; assert 'onnxruntime' not in sys.modules; Locator();"
+        "import sys; from heimdall.client.local import Locator; assert 'onnxruntime' not in sys.modules; Locator();"
         "print(*{name.split('.')[0] for name in sys.modules})"
     )
     imported = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout

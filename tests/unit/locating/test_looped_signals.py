@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 from heimdall import Capture, CaptureError, LocalizationError
-from heimdall.calibration.references import from_capture
-from heimdall.dsp.arrival.searching import repeating
+from heimdall.inputs.calibration.references import from_capture
+from heimdall.numerics.arrival.searching import repeating
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.transmitter import Transmitter
 from tests.support.networks import NS_PER_M, Layout, builtin

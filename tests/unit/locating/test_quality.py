@@ -6,9 +6,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
-from heimdall.locating.checks import NOTHING_TO_CHECK, _reason
-from heimdall.model.contract.checks import Check
+from heimdall.inference.contract.checks import Check
+from heimdall.inference.quality.checks import NOTHING_TO_CHECK, _reason
+from heimdall.numerics.signal.signal_statistics import STATISTICS, job_statistics
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load
 from tests.support.runs import located, result_of

@@ -7,9 +7,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from heimdall.client.local import Locator
 from heimdall.errors import LocalizationError
-from heimdall.local import Locator
-from heimdall.model import receiver_columns
+from heimdall.inference.features import receiver_columns
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.warnings import WARNING_TABLE
 from tests.support.networks import NS_PER_M, Layout, builtin

@@ -5,8 +5,8 @@ import pytest
 from click.testing import Result
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.map.server import Listen
+from heimdall_apps.cli.main import app
+from heimdall_apps.map.server import Listen
 
 
 def run(*arguments: object) -> Result:
@@ -71,7 +71,7 @@ def test_allow_host_option_is_normalised_to_a_bare_host_name(monkeypatch: pytest
     async def serve(_: object, listen: Listen, *__: object) -> None:
         allowed.extend(listen.names)
 
-    monkeypatch.setattr("heimdall.map.server.serve", serve)
+    monkeypatch.setattr("heimdall_apps.map.server.serve", serve)
     assert run("--allow-host", name).exit_code == 0
     assert allowed == ["map.example"]
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from heimdall.amqp.subscriber import RawEvent
-from heimdall.map.feeds import Feeds, receiving
-from heimdall.map.state import LiveState, MapLimits
-from heimdall.support.tasks import cancel_all
+from heimdall.client.transport.subscriber import RawEvent
+from heimdall.infra.tasks import cancel_all
+from heimdall_apps.map.feeds import Feeds, receiving
+from heimdall_apps.map.state import LiveState, MapLimits
 from tests.support.waiting import until
 from tests.unit.map.test_state import fix
 
@@ -25,8 +25,8 @@ async def test_unexpected_feed_error_is_shown_and_retried(monkeypatch: pytest.Mo
             raise KeyError("it")
         yield fix()
 
-    monkeypatch.setattr("heimdall.map.feeds.listen", listen)
-    monkeypatch.setattr("heimdall.map.feeds._RETRY_S", 0.01)
+    monkeypatch.setattr("heimdall_apps.map.feeds.listen", listen)
+    monkeypatch.setattr("heimdall_apps.map.feeds._RETRY_S", 0.01)
     feeds = Feeds("amqp://127.0.0.1:1/", LiveState(MapLimits()))
     async with receiving(feeds):
         await until(lambda: feeds.state.results > 0)

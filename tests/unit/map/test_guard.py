@@ -6,7 +6,7 @@ import httpx
 import pytest
 from starlette.responses import PlainTextResponse
 
-from heimdall.map.server import Listen, guarded
+from heimdall_apps.map.server import Listen, guarded
 
 
 async def status_of(kind: str, *headers: tuple[str, str], host: str = "127.0.0.1", names: tuple[str, ...] = ()) -> Any:

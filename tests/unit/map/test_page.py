@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from heimdall.map import page
-from heimdall.map.feeds import Feeds
-from heimdall.map.state import LiveState, MapLimits
+from heimdall_apps.map import page
+from heimdall_apps.map.feeds import Feeds
+from heimdall_apps.map.state import LiveState, MapLimits
 
 
 async def test_start_call_is_retried_if_the_browser_loads_slowly(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,15 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heimdall.amqp.subscriber import RawEvent, read_event
-from heimdall.map.feeds import Feeds
-from heimdall.map.panels import error_rows, model_rows, panel, status, worker_note, worker_rows
-from heimdall.map.state import LiveState, MapLimits
-from heimdall.map.workers import ASK_EVERY_S, Workers
+from heimdall.client.transport.subscriber import RawEvent, read_event
 from heimdall.output.event_data import fix_rows, problem_lines
 from heimdall.wire.control import CommandReply, ServedVersion
 from heimdall.wire.events import COMPLETE, FAILED, CompleteEvent, FailedEvent
 from heimdall.wire.problems import ErrorCode
+from heimdall_apps.map.feeds import Feeds
+from heimdall_apps.map.panels import error_rows, model_rows, panel, status, worker_note, worker_rows
+from heimdall_apps.map.state import LiveState, MapLimits
+from heimdall_apps.map.workers import ASK_EVERY_S, Workers
 from tests.support.answers import second_position
 from tests.unit.client.fakes import ELLIPSE, problem, result
 
@@ -98,7 +98,7 @@ def test_nothing_is_drawn_until_a_viewer_asks(monkeypatch: pytest.MonkeyPatch) -
     """An unwatched map only counts. The first viewer then gets each source's last fixes, with their track."""
     state, viewer = LiveState(MapLimits(fixes_per_session=3)), Viewer()
     with monkeypatch.context() as patch:
-        patch.setattr("heimdall.map.state.read_event", None)
+        patch.setattr("heimdall_apps.map.state.read_event", None)
         state.add(fix("rare", "balloon"), now_s=0.0)
         for second in range(10):
             state.add(fix(f"job-{second}", capture_time=f"2026-01-01T00:00:0{second}Z"), now_s=second)

@@ -4,11 +4,11 @@ from weakref import ref
 import numpy as np
 import pytest
 
-from heimdall.geo.wgs84 import enu_to_wgs84
-from heimdall.jobs.recording import JobDataset
-from heimdall.model.admission import Admission
-from heimdall.model.contract.document import ModelContract
-from heimdall.support.job_errors import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
+from heimdall.errors.jobs import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.model.admission import Admission
+from heimdall.inference.parsing.recording import JobDataset
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84
 from heimdall.wire.geo import Point, Receiver
 from tests.support.graphs import contract
 

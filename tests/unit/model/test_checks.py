@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 from pydantic import ValidationError
 
-from heimdall.dsp.signal_statistics import SEGMENT, STATISTICS, job_statistics
-from heimdall.model.contract.checks import Check
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.familiarity import Familiarity, fit
+from heimdall.inference.contract.checks import Check
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.features.familiarity import Familiarity, fit
+from heimdall.numerics.signal.signal_statistics import SEGMENT, STATISTICS, job_statistics
 from tests.support.graphs import contract
 
 BLOCK: dict[str, Any] = {"names": ["level_db.mean", "snr_db.std"], "mean": [0, 0], "precision": [[1, 0.5], [0.5, 1]]}

@@ -5,8 +5,8 @@ import pytest
 
 import heimdall
 from heimdall.errors import ModelRejected
-from heimdall.locating.loading import contract_from
-from heimdall.model.outputs import read_outputs
+from heimdall.inference.model.loading import contract_from
+from heimdall.inference.model.outputs import read_outputs
 from tests.support.iq_graphs import LEVELS, ORIGIN, iq_contract, write_model, write_recording
 
 CONSTANT = {"kind": "constant", "sigma_m": 50}

@@ -5,9 +5,9 @@ import math
 import pytest
 from pydantic import ValidationError
 
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.contract.inputs import FEATURE_AXES
-from heimdall.model.features import FeaturePlan
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.contract.inputs import FEATURE_AXES
+from heimdall.inference.features.tensors import FeaturePlan
 from tests.support.graphs import contract, mel_input
 
 TORINO = {"id": "Torino", "geolocation": {"type": "Point", "coordinates": [7.672, 45.044, 250]}}

@@ -12,18 +12,18 @@ from onnx import helper
 from pydantic import ValidationError
 from pyproj import Geod
 
-from heimdall.dsp.receiver_features import receiver_features
-from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
 from heimdall.errors import ModelRejected
-from heimdall.jobs.reading import read_sigmf
-from heimdall.jobs.recording import decode_capture
-from heimdall.model.admission import Admission
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.features import FeaturePlan
-from heimdall.model.files import file_digest
-from heimdall.model.outputs import read_outputs
-from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.features.tensors import FeaturePlan
+from heimdall.inference.model.admission import Admission
+from heimdall.inference.model.files import file_digest
+from heimdall.inference.model.outputs import read_outputs
+from heimdall.inference.model.session import OnnxSession, SessionOptions
+from heimdall.inference.parsing.reading import read_sigmf
+from heimdall.inference.parsing.recording import decode_capture
+from heimdall.numerics.signal.receiver_features import receiver_features
+from heimdall.numerics.signal.spectrogram.log_mel import LogMel
+from heimdall.numerics.signal.spectrogram.log_mel_spec import LogMelSpec
 from tests.support.families import (
     EVERYBODY,
     FAMILIES,
@@ -41,7 +41,7 @@ from tests.support.families import (
     triangulation_columns,
 )
 from tests.support.graphs import record
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.load.loading import LoadOptions, load_version
 
 # Metres per degree of latitude and of longitude at 60° N, from tables of the WGS84 ellipsoid.
 AT_60_NORTH = (111_412.0, 55_800.0)

@@ -3,14 +3,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.dsp.receiver_features import receiver_features
-from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.jobs.recording import IqCapture
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.features import FeaturePlan, row_digest
-from heimdall.model.receiver_rows import Item, ReceiverRows
-from heimdall.support.job_errors import NonFiniteIq
+from heimdall.errors.jobs import NonFiniteIq
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.features.receiver_rows import Item, ReceiverRows
+from heimdall.inference.features.tensors import FeaturePlan, row_digest
+from heimdall.inference.parsing.recording import IqCapture
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
+from heimdall.numerics.signal.receiver_features import receiver_features
+from heimdall.numerics.signal.spectrogram.log_mel import LogMel
 from heimdall.wire.geo import Point, Receiver
 from tests.support.graphs import contract, mask_input, mel_input
 

@@ -8,8 +8,8 @@ import pytest
 
 import heimdall
 from heimdall.errors import ModelRejected
-from heimdall.locating.loading import contract_from
-from heimdall.model.contract.document import METADATA_KEY
+from heimdall.inference.contract.document import METADATA_KEY
+from heimdall.inference.model.loading import contract_from
 from heimdall.output.wording import doubts
 from worker.rollout.onnx_file import read_onnx
 

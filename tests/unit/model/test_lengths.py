@@ -7,10 +7,10 @@ import pytest
 from typer.testing import CliRunner
 
 import heimdall
-from heimdall.cli import app
-from heimdall.locating.loading import contract_from
-from heimdall.model.lengths import length_warnings
+from heimdall.inference.features.lengths import length_warnings
+from heimdall.inference.model.loading import contract_from
 from heimdall.wire.sigmf import SampleRange
+from heimdall_apps.cli.main import app
 from tests.support.graphs import contract, mel_input
 from tests.support.iq_graphs import AXES, LEVELS, iq_contract, write_model, write_recording
 

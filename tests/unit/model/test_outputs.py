@@ -5,10 +5,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heimdall.geo.ellipse import principal_axes
-from heimdall.geo.wgs84 import enu_to_wgs84, metres_per_degree
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.outputs import expected_components, read_outputs
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.model.outputs import expected_components, read_outputs
+from heimdall.numerics.geo.ellipse import principal_axes
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84, metres_per_degree
 from tests.support.graphs import contract
 
 METRES = {

@@ -6,12 +6,12 @@ import shutil
 import pytest
 
 from heimdall.errors import ModelRejected
-from heimdall.locating.loading import contract_in
-from heimdall.model.contract.document import METADATA_KEY
-from heimdall.model.session import SessionOptions
-from heimdall.solver import BUILTIN
-from worker.commands.model.inputs import candidate
-from worker.rollout.loading import open_model
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.contract.document import METADATA_KEY
+from heimdall.inference.model.loading import contract_in
+from heimdall.inference.model.session import SessionOptions
+from heimdall_apps.cli.commands.model.inputs import candidate
+from worker.rollout.load.loading import open_model
 from worker.rollout.onnx_file import read_onnx
 
 

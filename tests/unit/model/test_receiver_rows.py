@@ -1,8 +1,8 @@
 import numpy as np
 import pytest
 
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.receiver_rows import RowAssigner
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.features.receiver_rows import RowAssigner
 from heimdall.wire.geo import Point, Receiver
 from tests.support.graphs import contract
 

@@ -6,14 +6,14 @@ import pytest
 from onnx import TensorProto
 
 from heimdall.errors import ModelRejected
-from heimdall.model import session as session_module
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.model import session as session_module
+from heimdall.inference.model.session import OnnxSession, SessionOptions
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.graphs import LINEAR, Shape, contract, graph, mel_input, write
 from worker.config import Settings
 from worker.factory import load_options
-from worker.rollout.proof import load_proven
+from worker.rollout.load.proof import load_proven
 
 
 def session_of(path, shape=LINEAR):

@@ -6,13 +6,13 @@ import numpy as np
 import pytest
 from pydantic import ValidationError
 
-from heimdall.dsp.arrival.fixed_band.correlator import arrivals
-from heimdall.jobs.recording import IqCapture, JobDataset
-from heimdall.model.admission import Admission
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.features import FeaturePlan
-from heimdall.model.receiver_rows import Item, ReceiverRows
-from heimdall.support.job_errors import JobError, ReceiverMismatch, SampleRateMismatch, TooFewSamples
+from heimdall.errors.jobs import JobError, ReceiverMismatch, SampleRateMismatch, TooFewSamples
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.features.receiver_rows import Item, ReceiverRows
+from heimdall.inference.features.tensors import FeaturePlan
+from heimdall.inference.model.admission import Admission
+from heimdall.inference.parsing.recording import IqCapture, JobDataset
+from heimdall.numerics.arrival.fixed_band.correlator import arrivals
 from heimdall.wire.geo import Point, Receiver
 from tests.unit.dsp.test_arrival import RATE_HZ, SAMPLES, scene
 

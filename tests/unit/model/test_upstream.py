@@ -12,13 +12,13 @@ import pytest
 from pydantic import ValidationError
 from pyproj import Geod
 
-from heimdall.dsp.receiver_features import MeasurementSpec, receiver_features
 from heimdall.errors import ModelRejected
-from heimdall.jobs.reading import read_sigmf
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.files import file_digest
-from heimdall.model.receiver_rows import ReceiverRows
-from heimdall.support.job_errors import TooFewSamples
+from heimdall.errors.jobs import TooFewSamples
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.features.receiver_rows import ReceiverRows
+from heimdall.inference.model.files import file_digest
+from heimdall.inference.parsing.reading import read_sigmf
+from heimdall.numerics.signal.receiver_features import MeasurementSpec, receiver_features
 from tests.support.families import NETWORK, RATE
 from tests.support.graphs import record
 from tests.support.upstream import (
@@ -31,7 +31,7 @@ from tests.support.upstream import (
     recording,
     triangulation_model,
 )
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.load.loading import LoadOptions, load_version
 
 SPEC = MeasurementSpec(epsilon=1e-12, epsilon_in_signal=False, chunk_s=0.2, max_chunks=5)
 

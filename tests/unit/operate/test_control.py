@@ -10,11 +10,11 @@ from heimdall.errors import ModelRejected
 from heimdall.wire.control import CommandReply
 from tests.support.graphs import load
 from tests.unit.jobs.messages import Message
-from worker.amqp.publishing import Confirm
-from worker.errors import Unavailable
+from worker.amqp.protocol.publishing import Confirm
 from worker.operate.control import Control, Identity
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
+from worker.runtime.errors import Unavailable
 from worker.telemetry.metrics import Metrics
 
 

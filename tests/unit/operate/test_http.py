@@ -6,10 +6,10 @@ import pytest
 import uvloop
 
 from tests.support.waiting import until
-from worker.errors import SettingRefused
 from worker.operate import http
 from worker.operate.health import Probes
 from worker.operate.http import HttpServer
+from worker.runtime.errors import SettingRefused
 from worker.telemetry.metrics import Metrics
 
 

@@ -4,10 +4,10 @@ from types import SimpleNamespace
 import pytest
 
 from heimdall.errors import ModelRejected
-from worker.errors import Unavailable
 from worker.operate import operations
 from worker.operate.health import Readiness
 from worker.operate.operations import Operations
+from worker.runtime.errors import Unavailable
 
 
 class Session:

@@ -5,13 +5,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from heimdall.store.client import connect
+from heimdall.infra.redis.client import connect
 from tests.support.rollouts import Site
 from tests.support.waiting import until
-from worker.errors import Unavailable
 from worker.operate.health import Readiness
 from worker.operate.relay import RollbackRelay
 from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, WEIGHT_TAG, rollback_of
+from worker.runtime.errors import Unavailable
 from worker.store.fleet import FleetBoard
 
 

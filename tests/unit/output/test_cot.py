@@ -5,7 +5,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from heimdall.exports.cot import cot_event
+from heimdall.output.exports.cot import cot_event
 from heimdall.wire.events import SampleResult
 from tests.unit.client.fakes import FIX, JOB, result
 

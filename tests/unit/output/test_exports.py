@@ -17,15 +17,15 @@ from geographiclib.geodesic import Geodesic
 from pyogrio import list_layers, raw
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.commands.common import report
-from heimdall.commands.common.messages import write_out
-from heimdall.exports.export import ExportOptions
-from heimdall.exports.geojson import GeojsonCollection
-from heimdall.exports.kml import Kml
-from heimdall.exports.table import CsvTable
 from heimdall.output.entries import Failed, Found
+from heimdall.output.exports.export import ExportOptions
+from heimdall.output.exports.geojson import GeojsonCollection
+from heimdall.output.exports.kml import Kml
+from heimdall.output.exports.table import CsvTable
 from heimdall.wire.problems import ErrorCode
+from heimdall_apps.cli.console import report
+from heimdall_apps.cli.console.messages import write_out
+from heimdall_apps.cli.main import app
 from tests.support.answers import EUROPE, MARKUP, second_position, timed
 from tests.support.stamps import DEVICE, NOON_NS, RECEIVERS, stamps
 from tests.unit.client.fakes import problem, result

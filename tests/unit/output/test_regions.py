@@ -7,7 +7,7 @@ from matplotlib.path import Path
 
 import heimdall
 from bench.accuracy.timing.regions import coverage
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.output.page.regions import regions_of
 from heimdall.simulation.situations import Situation
 from tests.unit.client.fakes import result

@@ -13,7 +13,7 @@ from heimdall import Track
 from heimdall.output.entries import Found
 from heimdall.output.page import document
 from heimdall.output.page.svg_map import SvgMap
-from heimdall.output.static_map import write_map
+from heimdall.output.page.write import write_map
 from heimdall.wire.problems import ErrorCode
 from tests.support.answers import EUROPE, FIJI, MARKUP, second_position, timed
 from tests.unit.client.fakes import batch_result, problem, result
@@ -146,7 +146,7 @@ def test_user_supplied_text_is_html_escaped(tmp_path: Path) -> None:
 def test_html_report_needs_no_optional_dependencies() -> None:
     """The report module imports no optional packages, so it works with the base installation."""
     extras = "{'nicegui', 'pyproj', 'shapely', 'onnxruntime', 'antimeridian'}"
-    check = f"import sys, heimdall.output.static_map; assert not {extras} & set(sys.modules)"
+    check = f"import sys, heimdall.output.page.write; assert not {extras} & set(sys.modules)"
     subprocess.run([sys.executable, "-c", check], check=True)
 
 

@@ -1,4 +1,4 @@
-from heimdall.output.streams import fix_row
+from heimdall.output.terminal.streams import fix_row
 from tests.unit.client.fakes import result
 
 

@@ -7,16 +7,16 @@ from functools import partial
 import pytest
 from rich.console import Console
 
-from heimdall.commands.common.messages import stdout
 from heimdall.errors import LocalizationError
-from heimdall.exports.cot import cot_event
 from heimdall.output.event_data import fix_rows
+from heimdall.output.exports.cot import cot_event
 from heimdall.output.problems import describe_error
-from heimdall.output.streams import failure_row, fix_row
+from heimdall.output.terminal.streams import failure_row, fix_row
 from heimdall.output.wording import format_age, format_area, format_decimal, format_dms, format_length
 from heimdall.wire.events import FailedEvent
 from heimdall.wire.problems import ErrorCode, Problem, ProblemError
 from heimdall.wire.result import Coordinates
+from heimdall_apps.cli.console.messages import stdout
 from tests.support.answers import EUROPE, second_position, timed
 from tests.unit.client.fakes import batch_result, describe_result, problem, result
 

@@ -8,8 +8,8 @@ import pytest
 from geographiclib.geodesic import Geodesic
 from typer.testing import CliRunner
 
-from heimdall.cli import app
 from heimdall.wire.events import COMPLETE, CompleteEvent
+from heimdall_apps.cli.main import app
 from tests.unit.client.fakes import result
 
 FIXES = 20
@@ -31,7 +31,7 @@ def flight(monkeypatch: pytest.MonkeyPatch) -> None:
             )
             yield CompleteEvent(event=COMPLETE, timestamp=fix.timestamp, data=fix)
 
-    monkeypatch.setattr("heimdall.commands.follow.follow", follow)
+    monkeypatch.setattr("heimdall_apps.cli.commands.follow.follow", follow)
 
 
 def lines(*options: str) -> list[str]:
@@ -102,5 +102,5 @@ def test_tracking_warns_once_about_fixes_without_a_capture_time(monkeypatch):
             yield CompleteEvent(event=COMPLETE, timestamp=fix.timestamp, data=fix)
 
     assert "capture time" not in CliRunner().invoke(app, ["follow", "--tracks"]).stderr
-    monkeypatch.setattr("heimdall.commands.follow.follow", follow)
+    monkeypatch.setattr("heimdall_apps.cli.commands.follow.follow", follow)
     assert CliRunner().invoke(app, ["follow", "--tracks"]).stderr.count("have no capture time") == 1

@@ -4,11 +4,8 @@ import re
 import pytest
 from structlog.testing import capture_logs
 
-from worker import memory
 from worker.config import Settings
-from worker.errors import SettingRefused
-from worker.memory import BASE_BYTES
-from worker.processes.count import (
+from worker.operate.processes.count import (
     count_processes,
     memory_remedy,
     needed_memory,
@@ -16,6 +13,9 @@ from worker.processes.count import (
     usable_cores,
     wanted_processes,
 )
+from worker.runtime import memory
+from worker.runtime.errors import SettingRefused
+from worker.runtime.memory import BASE_BYTES
 
 GIB = 2**30
 FILES = {
@@ -156,6 +156,6 @@ def test_following_the_remedy_ends_the_shortage(machine, given, mebibytes):
 )
 def test_up_uses_the_cores_within_the_memory(monkeypatch, gibibytes, settings, expected):
     """A batching window, a name or a GPU keeps the single process for which it was set."""
-    monkeypatch.setattr("worker.processes.count.usable_cores", lambda: 8)
-    monkeypatch.setattr("worker.processes.count.memory_limit", lambda: gibibytes << 30)
+    monkeypatch.setattr("worker.operate.processes.count.usable_cores", lambda: 8)
+    monkeypatch.setattr("worker.operate.processes.count.memory_limit", lambda: gibibytes << 30)
     assert processes_beside_servers(Settings(**settings)) == expected

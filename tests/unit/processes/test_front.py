@@ -9,8 +9,8 @@ from structlog.testing import capture_logs
 
 from worker.operate.http import HttpServer
 from worker.operate.pages import FIGURES, INFO, SNAPSHOT
-from worker.processes import front
-from worker.processes.front import Front
+from worker.operate.processes import front
+from worker.operate.processes.front import Front
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 from worker.telemetry.sums import snapshot

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from tests.support.waiting import wait_until
-from worker.processes.supervisor import MAX_PAUSE_S, STEADY_S, Supervisor
+from worker.operate.processes.supervisor import MAX_PAUSE_S, STEADY_S, Supervisor
 
 PATIENCE_S = 60.0
 PROGRAM = """
@@ -22,7 +22,7 @@ from functools import partial
 
 import structlog
 
-from worker.processes import supervisor
+from worker.operate.processes import supervisor
 
 def tell(name, *_):
     os.write(1, f"{name} {os.getpid()}\\n".encode())

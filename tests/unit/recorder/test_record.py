@@ -18,10 +18,10 @@ from geographiclib.geodesic import Geodesic
 from typer.testing import CliRunner
 
 from heimdall import read_receivers
-from heimdall.cli import app
-from heimdall.commands import record as command
-from heimdall.recorder.connection import Address, read_status
-from heimdall.recorder.protocol import Dialogue, ReceiverLost, Status
+from heimdall.inputs.kiwi.connection import Address, read_status
+from heimdall.inputs.kiwi.protocol import Dialogue, ReceiverLost, Status
+from heimdall_apps.cli.commands import record as command
+from heimdall_apps.cli.main import app
 from tests.support import kiwis
 from tests.support.real_data import real_data
 from tests.support.waiting import wait_until
@@ -272,7 +272,7 @@ def test_ctrl_c_keeps_the_files_and_disconnects_from_the_receivers(out):
     """Interrupting the second recording keeps the files of the first and releases all receiver channels."""
     network = kiwis.network(4)
     with kiwis.serving(network) as named:
-        line = [sys.executable, "-m", "heimdall.cli", "record", *named, "--freq", "77.5k", "--out", out]
+        line = [sys.executable, "-m", "heimdall_apps.cli", "record", *named, "--freq", "77.5k", "--out", out]
         with subprocess.Popen([*line, "--duration", "2", "--repeat", "9"], stdout=subprocess.PIPE) as process:
             process.stdout.readline()
             process.send_signal(signal.SIGINT)

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from heimdall import Calibration, CaptureError, read_receivers, receiver
-from heimdall.recorder.folder import Folder
+from heimdall.inputs.kiwi.folder import Folder
 from tests.promises.test_stored import RELEASED
 
 NEW = receiver("New", latitude=46.125, longitude=-8.5)

@@ -9,9 +9,10 @@ import pytest
 from examples.powder.campus import training_samples
 from examples.powder.ensemble import Gaussians
 from examples.powder.training import Recipe, train
-from heimdall.geo.wgs84 import enu_to_wgs84
-from heimdall.model.outputs import Estimate
+from heimdall.inference.model.outputs import Estimate
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84
 from heimdall.wire.control import Rollback
+from heimdall_apps.cli.commands.ctl.checklist import Evidence, check, verdict_of
 from tests.support import powder
 from tests.support.verdicts import (
     FAULTY,
@@ -24,8 +25,7 @@ from tests.support.verdicts import (
     points_of,
     trial_of,
 )
-from worker.rollout.checklist import Evidence, check, verdict_of
-from worker.rollout.trial import KEPT_SAMPLES, Observation, Timing
+from worker.feedback.trial.record import KEPT_SAMPLES, Observation, Timing
 
 RETRAINED = Area(shared=0.9)
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import numpy as np
 import pytest
 
-from worker.rollout.comparison import PLACES, Blunders, Comparison, Pair, Score
+from worker.feedback.trial.comparison import PLACES, Blunders, Comparison, Pair, Score
 
 SIGMA_M = 100.0
 

@@ -4,15 +4,15 @@ import json
 
 import pytest
 
-from heimdall.jobs.reading import read_sigmf
-from heimdall.locating.loading import load_model
-from heimdall.model.admission import Admission
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.session import SessionOptions
-from heimdall.solver import BUILTIN
-from heimdall.support.job_errors import JobError
+from heimdall.errors.jobs import JobError
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.model.admission import Admission
+from heimdall.inference.model.loading import load_model
+from heimdall.inference.model.session import SessionOptions
+from heimdall.inference.parsing.reading import read_sigmf
+from heimdall_apps.cli.commands.ctl.compatibility import newly_refused
 from tests.support.models import contract, metadata, tone
-from worker.rollout.compatibility import newly_refused
 
 SLOTS = metadata(3)["global"]["heimdall:receivers"]
 JOB = read_sigmf(json.dumps(metadata(2)), tone(n=512, channels=2))

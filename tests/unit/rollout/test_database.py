@@ -12,12 +12,12 @@ from alembic.config import Config
 from mlflow.store import db_migrations
 from typer.testing import CliRunner
 
-from heimdall.cli import app
+from heimdall_apps.cli.main import app
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import write_model
-from worker.errors import Unavailable
 from worker.rollout.registry import Registry
 from worker.rollout.registry.process import RegistryProcess
+from worker.runtime.errors import Unavailable
 
 
 def sql(file, statement):

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
+from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
 from tests.support.training import Team, retrained
-from worker.commands.ctl.registry_changes import Rollouts
 from worker.rollout.plan import (
     LOADED_TAG,
     PREVIOUS_TAG,

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heimdall.errors import ModelRejected
-from heimdall.model.files import file_digest
-from heimdall.model.session import OnnxSession
+from heimdall.inference.model.files import file_digest
+from heimdall.inference.model.session import OnnxSession
 from tests.support.graphs import (
     ANSWERS_NAN,
     LINEAR,
@@ -20,8 +20,8 @@ from tests.support.graphs import (
     tensor_golden,
     write,
 )
-from worker.rollout import loading
-from worker.rollout.loading import LoadOptions, batch_buckets, load_version
+from worker.rollout.load import loading
+from worker.rollout.load.loading import LoadOptions, batch_buckets, load_version
 
 
 def load(directory, written, *, max_batch_size=4, require_golden=True):

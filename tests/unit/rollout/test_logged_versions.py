@@ -11,22 +11,22 @@ import onnx
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
 from heimdall.errors import ModelRejected
-from heimdall.model.contract.document import METADATA_KEY
+from heimdall.inference.contract.document import METADATA_KEY
+from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
+from heimdall_apps.cli.main import app
 from tests.support.models import LATITUDE, SIGMA_DEG, contract, write_model
 from tests.support.training import WEIGHTS, Team, retrained, with_further_output
-from worker.commands.ctl.registry_changes import Rollouts
-from worker.errors import Unavailable
-from worker.rollout.completion import Completer
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.completion.completer import Completer
+from worker.rollout.load.loading import LoadOptions, load_version
+from worker.rollout.load.model_cache import ModelCache
+from worker.rollout.load.version_source import VersionSource
 from worker.rollout.manifest import INHERIT_TAG, MANIFEST_TAG, Manifest
-from worker.rollout.model_cache import ModelCache
 from worker.rollout.plan import WEIGHT_TAG, plan_rollout
 from worker.rollout.registry.client import Registry
 from worker.rollout.swap import Swapper
-from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models
+from worker.runtime.errors import Unavailable
 from worker.telemetry.metrics import Metrics
 
 NO_BROKER = "amqp://guest:guest@127.0.0.1:1"

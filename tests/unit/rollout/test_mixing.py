@@ -6,10 +6,10 @@ import pytest
 from onnx import helper, numpy_helper
 
 from heimdall.errors import ModelRejected
-from heimdall.model.files import file_digest
+from heimdall.inference.model.files import file_digest
 from tests.support.graphs import LINEAR, Shape, contract, iq_golden, record, tensor_golden, write
 from tests.unit.commands.models import failures, proven, report_on
-from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.load.loading import LoadOptions, load_version
 
 
 def first_item_for_all(model):

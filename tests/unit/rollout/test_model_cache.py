@@ -9,10 +9,10 @@ from structlog.testing import capture_logs
 
 from heimdall.errors import ModelRejected
 from tests.support.graphs import contract, write
-from worker.errors import Unavailable
-from worker.rollout.loading import LoadOptions, load_version
-from worker.rollout.model_cache import ModelCache
+from worker.rollout.load.loading import LoadOptions, load_version
+from worker.rollout.load.model_cache import ModelCache
 from worker.rollout.plan import Rollout
+from worker.runtime.errors import Unavailable
 
 
 class Registry:
@@ -224,7 +224,7 @@ def test_full_disk_leaves_no_partial_copy(registry, home, cache, monkeypatch):
         (target / "model.onnx").write_bytes(b"half")
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("worker.rollout.model_cache.shutil.copytree", full)
+    monkeypatch.setattr("worker.rollout.load.model_cache.shutil.copytree", full)
     assert use(cache, registry.record) == ["contract.json", "model.onnx"]
     assert list((home / "heimdall").iterdir()) == []
 

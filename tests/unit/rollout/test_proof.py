@@ -5,10 +5,10 @@ import pytest
 from heimdall.errors import ModelRejected
 from tests.support.children import children_in_process, use_real_children  # noqa: F401
 from tests.support.graphs import LINEAR, Shape, contract, iq_golden, record, write
-from worker.child import ChildLimits
-from worker.errors import Unavailable
-from worker.rollout.loading import LoadOptions
-from worker.rollout.proof import prove_in_child
+from worker.rollout.load.loading import LoadOptions
+from worker.rollout.load.proof import prove_in_child
+from worker.runtime.child import ChildLimits
+from worker.runtime.errors import Unavailable
 
 MIB = 1024 * 1024
 DRIFTED = Shape(position=(45.1, 7.6))

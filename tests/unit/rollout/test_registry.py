@@ -16,12 +16,12 @@ from mlflow.exceptions import MlflowException, RestException
 from mlflow.protos.databricks_pb2 import PERMISSION_DENIED, REQUEST_LIMIT_EXCEEDED
 
 from heimdall.errors import ModelRejected
-from heimdall.model.files import file_digest
+from heimdall.inference.model.files import file_digest
 from tests.support.graphs import contract, write
-from worker.errors import Unavailable
 from worker.rollout.plan import plan_rollout
 from worker.rollout.registry.client import Registry
 from worker.rollout.registry.mlflow_library import translated
+from worker.runtime.errors import Unavailable
 
 
 @pytest.fixture(scope="module")

@@ -7,18 +7,18 @@ import pytest
 from structlog.testing import capture_logs
 
 from heimdall.errors import ModelRejected
-from heimdall.support.tasks import cancel_all
+from heimdall.infra.tasks import cancel_all
 from tests.support.children import children_in_process, use_real_children  # noqa: F401
 from tests.support.station import STATE
 from tests.support.waiting import until, wait_until
 from tests.support.worlds import copied_registry
-from worker import child
-from worker.errors import Unavailable
 from worker.rollout.plan import RegistryView, plan_rollout
 from worker.rollout.registry import process as registry_process
 from worker.rollout.registry.client import Registry
 from worker.rollout.registry.process import RegistryProcess
 from worker.rollout.registry.training_metrics import TrainingMetrics
+from worker.runtime import child
+from worker.runtime.errors import Unavailable
 
 PATIENCE_S = 600.0
 """Timeout in seconds. It is generous, as a low-priority child can take a minute to import MLflow under load."""

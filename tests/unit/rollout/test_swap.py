@@ -12,16 +12,17 @@ from structlog.testing import capture_logs
 from heimdall.errors import ModelRejected
 from tests.support.graphs import contract, record, write
 from tests.support.waiting import until
-from worker import child
-from worker.errors import Unavailable
-from worker.rollout import swap, version_source
+from worker.rollout import swap
 from worker.rollout.failures import rollback_now
-from worker.rollout.loading import LoadOptions
+from worker.rollout.load import version_source
+from worker.rollout.load.loading import LoadOptions
+from worker.rollout.load.proof import load_proven
+from worker.rollout.load.version_source import VersionSource
 from worker.rollout.plan import FAILED_TAG, LOADED_TAG, PREVIOUS_TAG, TRIAL_TAG, WEIGHT_TAG, RegistryView, Rollout
-from worker.rollout.proof import load_proven
 from worker.rollout.swap import Swapper
-from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models
+from worker.runtime import child
+from worker.runtime.errors import Unavailable
 from worker.telemetry.metrics import Metrics
 
 

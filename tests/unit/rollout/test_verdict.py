@@ -1,7 +1,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from worker.rollout.verdict import (
+from worker.batch.fallback.verdict import (
     CANARY_FAILURES,
     CANARY_WINDOW,
     FAULTY_BATCHES,

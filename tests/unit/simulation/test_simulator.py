@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from heimdall.dsp.datatypes import decode
+from heimdall.numerics.signal.datatypes import decode
 from heimdall.simulation.fm_voice import fm_voice
 from heimdall.simulation.network import NETWORKS, NORTHWEST, TORINO
 from heimdall.simulation.propagation import draw_scenes, thermal_noise_dbm

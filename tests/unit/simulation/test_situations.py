@@ -7,7 +7,7 @@ import pytest
 
 from bench.accuracy.timing import situations
 from bench.accuracy.timing.situations import ROWS, SituationFigures, SituationTargets, main, measure
-from heimdall.geo.wgs84 import geodesic_distance_m
+from heimdall.numerics.geo.wgs84 import geodesic_distance_m
 from heimdall.simulation.situations import Situation, simulate
 
 SCENES = 10

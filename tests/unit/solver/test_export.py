@@ -6,11 +6,11 @@ import numpy as np
 import onnx
 import pytest
 
-from heimdall.local import Locator
-from heimdall.model.features import FEATURES_VERSION
-from heimdall.model.golden import VERSION_KEY
-from heimdall.solver import BUILTIN
-from heimdall.solver.export import write_solver
+from heimdall.client.local import Locator
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.builtin.export import write_solver
+from heimdall.inference.features.tensors import FEATURES_VERSION
+from heimdall.inference.model.golden import VERSION_KEY
 from heimdall.wire.transmitter import Transmitter
 from tests.support.networks import Layout
 
@@ -26,7 +26,7 @@ def contents(path):
 
 
 def test_shipped_model_is_up_to_date_with_the_export_code(tmp_path):
-    """The shipped model matches a fresh export. If this fails, run `python -m heimdall.solver.export`.
+    """The shipped model matches a fresh export. If this fails, run `python -m heimdall.inference.builtin.export`.
 
     Golden vectors are compared with a tolerance, because their last digits depend on the processor.
     """

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from heimdall.model.propagation import path_prior
+from heimdall.inference.features.propagation import path_prior
 from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import Transmitter
 from tests.support.networks import AIR, NS_PER_M, RADIUS_M, Layout, builtin

@@ -8,9 +8,9 @@ import onnx
 import pytest
 
 import heimdall
-from heimdall.model.contract.document import METADATA_KEY
-from heimdall.solver import BUILTIN
-from heimdall.solver.solver import Noise, build
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.builtin.solver import Noise, build
+from heimdall.inference.contract.document import METADATA_KEY
 from tests.support.networks import Layout, builtin
 from tests.support.real_data import real_data
 

@@ -5,13 +5,13 @@ import pytest
 from scipy.optimize import least_squares
 
 from heimdall.errors import LocalizationError
-from heimdall.geo.paths import refractive_index
-from heimdall.geo.wgs84 import enu_to_wgs84, wgs84_to_enu
-from heimdall.jobs.reading import read_json
-from heimdall.locating import evidence
-from heimdall.locating.loading import load_model
-from heimdall.model.session import SessionOptions
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.model.loading import load_model
+from heimdall.inference.model.session import SessionOptions
+from heimdall.inference.parsing.reading import read_json
+from heimdall.inference.quality import evidence
+from heimdall.numerics.geo.paths import refractive_index
+from heimdall.numerics.geo.wgs84 import enu_to_wgs84, wgs84_to_enu
 from heimdall.wire.job import Arrivals
 from tests.support.networks import NS_PER_M, Layout, builtin
 

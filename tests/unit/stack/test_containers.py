@@ -4,10 +4,10 @@ from functools import cache
 
 import pytest
 
+from heimdall_apps.stack import containers, source
+from heimdall_apps.stack.errors import ContainerRemoved, StartFailed
+from heimdall_apps.stack.source import SOURCE_VARIABLE, Source, choose
 from tests.support.docker_engine import imitated_engine
-from worker.stack import containers, source
-from worker.stack.errors import ContainerRemoved, StartFailed
-from worker.stack.source import SOURCE_VARIABLE, Source, choose
 
 IMAGE = "some:1"
 REFUSALS = {

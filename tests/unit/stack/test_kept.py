@@ -9,15 +9,17 @@ import aio_pika
 import pytest
 import redis as redis_client
 
+from heimdall_apps.stack import broker, conda, rabbit_node, store
+from heimdall_apps.stack.broker import rabbitmq
+from heimdall_apps.stack.errors import ForeignFolder, LocalStackError, StartFailed
+from heimdall_apps.stack.kept.folder import open_folder
+from heimdall_apps.stack.kept.ownership import refuse_foreign
+from heimdall_apps.stack.kept.power_cut import remove_empty_logs
+from heimdall_apps.stack.kept.queues import with_queues
+from heimdall_apps.stack.server import Home
+from heimdall_apps.stack.source import Source
+from heimdall_apps.stack.store import redis
 from tests.support.waiting import wait_until
-from worker.stack import LocalStackError, StartFailed, broker, conda, rabbit_node, rabbitmq, redis, store
-from worker.stack.errors import ForeignFolder
-from worker.stack.kept.folder import open_folder
-from worker.stack.kept.ownership import refuse_foreign
-from worker.stack.kept.power_cut import remove_empty_logs
-from worker.stack.kept.queues import with_queues
-from worker.stack.server import Home
-from worker.stack.source import Source
 
 HASH = "0123456789ab"
 needs_rabbitmq = pytest.mark.skipif(rabbit_node.scripts() is None, reason="RabbitMQ is not installed")

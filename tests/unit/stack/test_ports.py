@@ -2,9 +2,9 @@ import socket
 
 import pytest
 
-from worker.stack import ports
-from worker.stack.errors import LocalStackError
-from worker.stack.ports import PortLease
+from heimdall_apps.stack import ports
+from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.ports import PortLease
 
 
 def test_a_leased_port_is_not_leased_twice(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from heimdall_apps.stack.errors import LocalStackError, StartFailed
+from heimdall_apps.stack.process import OwnedProcess
+from heimdall_apps.stack.service import ServiceProcess
 from tests.support.waiting import wait_until
-from worker.stack.errors import LocalStackError, StartFailed
-from worker.stack.process import OwnedProcess
-from worker.stack.service import ServiceProcess
 
 STUBBORN = "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); print('up', flush=True); time.sleep(60)"
 SERVER = """
@@ -109,7 +109,7 @@ def test_children_die_with_their_parent(tmp_path: Path) -> None:
     code = f"""
         import os, sys, time
         from pathlib import Path
-        from worker.stack.process import OwnedProcess
+        from heimdall_apps.stack.process import OwnedProcess
         argv = ["sh", "-c", "sleep 600 & echo $!; wait"]
         child = OwnedProcess("c", argv, dict(os.environ), Path({str(tmp_path / "c.log")!r}))
         child.start()

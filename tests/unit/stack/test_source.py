@@ -7,13 +7,13 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from heimdall_apps.stack import conda, containers, rabbit_node
+from heimdall_apps.stack.broker import rabbitmq
+from heimdall_apps.stack.errors import LocalStackError, MissingProgram, NotControllable
+from heimdall_apps.stack.server import Controls, Home, Server
+from heimdall_apps.stack.source import SOURCE_VARIABLE, Source, choose, last_source, remember
+from heimdall_apps.stack.store import redis
 from tests.support.stack import skipped_without_control
-from worker.stack import conda, containers, rabbit_node
-from worker.stack.broker import rabbitmq
-from worker.stack.errors import LocalStackError, MissingProgram, NotControllable
-from worker.stack.server import Controls, Home, Server
-from worker.stack.source import SOURCE_VARIABLE, Source, choose, last_source, remember
-from worker.stack.store import redis
 
 
 @pytest.fixture(autouse=True)
@@ -26,7 +26,7 @@ def unforced(monkeypatch: pytest.MonkeyPatch) -> None:
 def images_at_hand(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pretend that Docker has every image, whatever the engine of this machine has said before."""
     monkeypatch.setattr(containers, "download_failure", lambda _: None)
-    monkeypatch.setattr("worker.stack.source._docker_has", lambda _: True)
+    monkeypatch.setattr("heimdall_apps.stack.source._docker_has", lambda _: True)
 
 
 @pytest.fixture

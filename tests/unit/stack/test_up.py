@@ -11,18 +11,17 @@ import onnx
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.commands.common import up_state
-from heimdall.demo import TORINO_MODEL
-from heimdall.model.files import file_digest
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.model.files import file_digest
+from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
+from heimdall_apps.cli.main import app
+from heimdall_apps.demo import TORINO_MODEL
+from heimdall_apps.stack import installation, up_state
+from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.foreign_registry import note_on_ignored_registry
+from heimdall_apps.stack.stack import Stack, contract_file
 from tests.support.worlds import copied_registry
-from worker.commands.ctl.registry_changes import Rollouts
 from worker.rollout.registry.client import Registry
-from worker.stack import installation
-from worker.stack.errors import LocalStackError
-from worker.stack.foreign_registry import note_on_ignored_registry
-from worker.stack.stack import Stack, contract_file
 
 VARIABLES = {"HEIMDALL_AMQP_URL": "amqp://guest:guest@127.0.0.1:1", "HEIMDALL_REDIS_URL": "redis://127.0.0.1:2/0"}
 

@@ -3,9 +3,9 @@
 import pytest
 
 from heimdall import read_arrivals, read_receivers
-from heimdall.stamps.lines import Piece
-from heimdall.stamps.rows import Given
-from heimdall.stamps.stream import ArrivalsStream
+from heimdall.inputs.timestamps.lines import Piece
+from heimdall.inputs.timestamps.rows import Given
+from heimdall.inputs.timestamps.stream import ArrivalsStream
 from tests.support import room
 
 

@@ -12,7 +12,7 @@ from geographiclib.geodesic import Geodesic
 from pyproj import Transformer
 from typer.testing import CliRunner
 
-from heimdall.cli import app
+from heimdall_apps.cli.main import app
 from tests.support import room
 from tests.support.stamps import DEVICE, HEADER, NOON_NS, PLACES, RECEIVERS, chirpstack, lines, stamps, table, uplinks
 

@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from heimdall import Arrival, CaptureError, Point
-from heimdall.stamps.rows import Given
-from heimdall.stamps.stream import open_arrivals, read_arrivals
-from heimdall.text.tables import MAX_TABLE_BYTES
+from heimdall.inputs.text.tables import MAX_TABLE_BYTES
+from heimdall.inputs.timestamps.rows import Given
+from heimdall.inputs.timestamps.stream import open_arrivals, read_arrivals
 from tests.support.stamps import GATEWAYS, HEADER, NOON_NS, stamps, table, uplinks
 
 HEARD = list(uplinks(20, 100))

@@ -12,10 +12,10 @@ import pytest
 from typer.testing import CliRunner
 
 from heimdall import CaptureError, Transmitter, read_arrivals, read_receivers
-from heimdall.cli import app
-from heimdall.stamps.lines import Piece
-from heimdall.stamps.rows import Given
-from heimdall.stamps.stream import ArrivalsStream
+from heimdall.inputs.timestamps.lines import Piece
+from heimdall.inputs.timestamps.rows import Given
+from heimdall.inputs.timestamps.stream import ArrivalsStream
+from heimdall_apps.cli.main import app
 from tests.support import room
 from tests.support.networks import builtin
 from tests.support.stamps import NOON_NS

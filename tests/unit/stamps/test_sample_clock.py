@@ -5,8 +5,8 @@ from decimal import Decimal
 import numpy as np
 import pytest
 
-from heimdall.stamps.counters import Counter
-from heimdall.stamps.resolution import resolution_of
+from heimdall.inputs.timestamps.counters import Counter
+from heimdall.inputs.timestamps.resolution import resolution_of
 from tests.support import stamps
 
 

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from heimdall.stamps.residuals import Residuals
-from heimdall.stamps.scatter import Scatter
+from heimdall.inputs.timestamps.diagnosis.residuals import Residuals
+from heimdall.inputs.timestamps.diagnosis.scatter import Scatter
 from heimdall.wire.transmitter import Transmitter
 from tests.support.networks import Layout, builtin
 

@@ -9,11 +9,11 @@ from itertools import count, islice
 import pytest
 
 from heimdall import CaptureError, receiver
-from heimdall.omissions import InputReport
-from heimdall.stamps import saved
-from heimdall.stamps.lines import LONGEST_LINE, Piece
-from heimdall.stamps.rows import Given
-from heimdall.stamps.stream import ArrivalsStream, read_arrivals
+from heimdall.inputs.job.omissions import InputReport
+from heimdall.inputs.timestamps import saved
+from heimdall.inputs.timestamps.lines import LONGEST_LINE, Piece
+from heimdall.inputs.timestamps.rows import Given
+from heimdall.inputs.timestamps.stream import ArrivalsStream, read_arrivals
 from tests.support.stamps import GATEWAYS, HEADER, NOON_NS, chirpstack, lines, stamps, table, things_stack, uplinks
 
 GIVEN = Given(receivers=GATEWAYS, time_sigma_ns=100)

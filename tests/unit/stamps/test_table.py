@@ -3,9 +3,9 @@
 import pytest
 
 from heimdall import CaptureError, receiver
-from heimdall.jobs.dates import date_of
-from heimdall.receivers.table import read_receivers
-from heimdall.stamps.stream import read_arrivals
+from heimdall.inference.parsing.dates import date_of
+from heimdall.inputs.receivers.table import read_receivers
+from heimdall.inputs.timestamps.stream import read_arrivals
 from heimdall.wire.transmitter import Transmitter
 
 STATIONS = [receiver(name, latitude=45, longitude=7, time_sigma_ns=5 if name == "a" else None) for name in "abc"]

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
+from heimdall_apps.cli.main import app
 from tests.support.stamps import NOON_NS, RECEIVERS, UNSET_CELLS, chirpstack, stamps
 
 CLOCKS = {

@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 
 import heimdall
-from heimdall.files.combine import open_as_scene
-from heimdall.steps.prepare import prepared
-from heimdall.steps.read import Recordings
-from heimdall.watching.journal import Journal
-from heimdall.watching.scenes import SceneWatcher
+from heimdall.client.steps.prepare import prepared
+from heimdall.client.steps.read import Recordings
+from heimdall.inputs.files.combine import open_as_scene
+from heimdall.inputs.watching.journal import Journal
+from heimdall.inputs.watching.scenes import SceneWatcher
 from tests.support import rooftops, stamps, wandering
 from tests.support.rooftops import PLACE_M, SITES_M, ids, locate, record, run
 from tests.support.room import error_m

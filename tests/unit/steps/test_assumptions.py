@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 
 import heimdall
-from heimdall.geo.local_frame import LocalFrame
-from heimdall.geo.maidenhead import locator
-from heimdall.geo.paths import travel_time_s
-from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.numerics.geo.local_frame import LocalFrame
+from heimdall.numerics.geo.maidenhead import locator
+from heimdall.numerics.geo.paths import travel_time_s
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from tests.support import rooftops, stamps
 from tests.support.rooftops import PLACE_M, RATE, SITES_M, locate, record, run
 from tests.support.room import error_m

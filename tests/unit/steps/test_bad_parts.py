@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import heimdall
-from heimdall.files.combine import open_as_scene
+from heimdall.inputs.files.combine import open_as_scene
 from tests.support import rooftops, stamps
 from tests.support.rooftops import PLACE_M, SITES_M, ids, locate, record, run
 from tests.support.room import error_m

@@ -13,13 +13,13 @@ from xml.etree import ElementTree as ET
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.support.whole_files import write_whole
+from heimdall.infra.whole_files import write_whole
+from heimdall_apps.cli.main import app
 from tests.support import wandering
 from tests.support.stamps import RECEIVERS, stamps, table, uplinks
 from tests.support.waiting import wait_until
 
-HEIMDALL = [sys.executable, "-m", "heimdall.cli"]
+HEIMDALL = [sys.executable, "-m", "heimdall_apps.cli"]
 STAMPS = "locate --local --receivers receivers.csv --time-sigma 100ns --arrivals"
 
 

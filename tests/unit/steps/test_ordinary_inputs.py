@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import heimdall
-from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
 from tests.support import rooftops, stamps
 from tests.support.rooftops import locate, run
 

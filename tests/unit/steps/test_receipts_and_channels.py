@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from heimdall import Capture
-from heimdall.steps.cut import windows_of
-from heimdall.transmission import Receipt, Transmission
+from heimdall.client.steps.cut import windows_of
+from heimdall.inputs.job.transmission import Receipt, Transmission
 from tests.support import rooftops
 from tests.support.rooftops import RATE, SITES_M
 

@@ -11,11 +11,11 @@ import pytest
 from typer.testing import CliRunner
 
 import heimdall
-from heimdall.cli import app
-from heimdall.dsp.streamed import StreamedSamples
-from heimdall.files import load as loading
-from heimdall.locating.runs import Run
-from heimdall.watching.groups import Delivery, Group, Grouper
+from heimdall.inference.runs import Run
+from heimdall.inputs.files import load as loading
+from heimdall.inputs.watching.groups import Delivery, Group, Grouper
+from heimdall.numerics.signal.streamed import StreamedSamples
+from heimdall_apps.cli.main import app
 from tests.support import wandering
 
 FILES = [f"iq/{name}.sigmf-meta" for name in wandering.SITES_M]

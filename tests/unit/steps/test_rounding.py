@@ -5,8 +5,8 @@ import math
 import numpy as np
 import pytest
 
-from heimdall.geo.wgs84 import degree_lengths_m
-from heimdall.receivers.rounding import position_steps_m, start_steps_ns
+from heimdall.numerics.geo.rounding import position_steps_m, start_steps_ns
+from heimdall.numerics.geo.wgs84 import degree_lengths_m
 from heimdall.wire.geo import Point
 
 SITES = [(47.1271482, 9.2351736), (47.1218547, 9.2396213), (47.1213451, 9.2302388)]

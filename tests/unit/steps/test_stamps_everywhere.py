@@ -7,8 +7,8 @@ import pytest
 from typer.testing import CliRunner
 
 import heimdall
-from heimdall.cli import app
-from heimdall.steps import track
+from heimdall.client.steps import track
+from heimdall_apps.cli.main import app
 from tests.support.stamps import GATEWAYS, HEADER, NOON_NS, RECEIVERS, chirpstack, lines, stamps, table, uplinks
 
 

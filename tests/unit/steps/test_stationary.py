@@ -14,9 +14,9 @@ from typer.testing import CliRunner
 
 import heimdall
 from bench.accuracy.stationary import Network, packets_to_notice, standing
-from heimdall.cli import app
-from heimdall.pooling.fit import Packet, pooled_times
-from heimdall.pooling.sources import add_to
+from heimdall.numerics.pooling.fit import Packet, pooled_times
+from heimdall.numerics.pooling.sources import add_to
+from heimdall_apps.cli.main import app
 from tests.support import rooftops, stamps
 from tests.support.rooftops import ids, locate, record, run
 

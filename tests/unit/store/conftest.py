@@ -4,7 +4,7 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter
 from redis.asyncio import Redis
 
-from heimdall.store.client import connect
+from heimdall.infra.redis.client import connect
 from tests.support.waiting import until
 from worker.store.connection import StoreConnection
 

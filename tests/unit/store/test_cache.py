@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 from prometheus_client import CollectorRegistry, Counter
 
-from heimdall.store.client import connect
+from heimdall.infra.redis.client import connect
 from worker.store.cache import (
     FrontEntry,
     OutputCache,

@@ -7,11 +7,11 @@ from prometheus_client import CollectorRegistry, Counter
 from redis import Redis
 from structlog.testing import capture_logs
 
-from heimdall.store.client import FAILURES, connect
+from heimdall.infra.redis.client import FAILURES, connect
+from heimdall_apps.stack.store import redis
 from tests.chaos.passages import through
 from tests.support.waiting import until
-from worker.errors import Unavailable
-from worker.stack import redis
+from worker.runtime.errors import Unavailable
 from worker.store.connection import StoreConnection
 from worker.store.outcomes import OutcomeStore
 

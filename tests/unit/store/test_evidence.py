@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from worker.store.evidence import EvidenceStore
+from worker.feedback.trial.evidence import EvidenceStore
 
 
 async def test_only_one_concurrent_worker_sees_a_key_as_new(connection, admin):
@@ -17,7 +17,7 @@ async def test_only_one_concurrent_worker_sees_a_key_as_new(connection, admin):
 
 async def test_concurrent_updates_are_not_lost(connection, monkeypatch):
     """Each concurrent update sees the result of all earlier updates."""
-    monkeypatch.setattr("worker.store.evidence._RETRYING_S", math.inf)
+    monkeypatch.setattr("worker.feedback.trial.evidence._RETRYING_S", math.inf)
     store = EvidenceStore(connection.commands, 60)
     seen = await asyncio.gather(*(store.update("a", lambda stored: (stored + b"x", len(stored))) for _ in range(8)))
     assert sorted(seen) == list(range(8))
@@ -31,7 +31,7 @@ async def test_a_slow_update_that_collides_is_not_repeated_at_once(connection, a
         attempts.append(await admin.append(keys[0], b"other"))
         return await write(script, keys, arguments)
 
-    monkeypatch.setattr("worker.store.evidence.time", SimpleNamespace(monotonic=lambda: next(seconds)))
+    monkeypatch.setattr("worker.feedback.trial.evidence.time", SimpleNamespace(monotonic=lambda: next(seconds)))
     monkeypatch.setattr(connection.commands, "run_script", overtaken)
     with pytest.raises(TimeoutError, match="other workers changed the trial record"):
         await EvidenceStore(connection.commands, 60).update("a", lambda stored: (stored + b"x", None))

@@ -7,9 +7,9 @@ import pytest
 from redis.crc import key_slot
 from yarl import URL
 
-from heimdall.doctor.finding import State
-from heimdall.store.client import connect
-from worker.commands.doctor.store import examine_store
+from heimdall.infra.redis.client import connect
+from heimdall_apps.cli.commands.doctor.service.store import examine_store
+from heimdall_apps.cli.console.finding import State
 from worker.config import Settings
 
 CROSSSLOT = "CROSSSLOT Keys in request don't hash to the same slot"

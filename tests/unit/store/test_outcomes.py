@@ -3,7 +3,7 @@ import asyncio
 import pytest
 from prometheus_client import CollectorRegistry, Counter
 
-from heimdall.store.client import connect
+from heimdall.infra.redis.client import connect
 from worker.store.connection import StoreConnection
 from worker.store.outcomes import OutcomeStore
 

@@ -9,13 +9,13 @@ from redis.asyncio import Redis
 from structlog.testing import capture_logs
 
 from heimdall import CaptureError, Outcomes
-from heimdall.doctor.finding import State
-from heimdall.outcomes import StoreUnreachable
-from heimdall.store import listing
-from heimdall.store.listing import Selection, read_page
+from heimdall.client.outcomes import StoreUnreachable
+from heimdall.infra.redis import listing
+from heimdall.infra.redis.listing import Selection, read_page
+from heimdall_apps.cli.commands.doctor.service.store import examine_store
+from heimdall_apps.cli.console.finding import State
 from tests.support.secured import USERS_ACL
 from tests.unit.client.fakes import result
-from worker.commands.doctor.store import examine_store
 from worker.config import Settings
 from worker.store.outcomes import OutcomeStore
 from worker.store.recent import Listed, RecentIndex

@@ -3,7 +3,7 @@ import asyncio
 import pytest
 from redis.exceptions import ResponseError
 
-from heimdall.store.client import FAILURES, connect
+from heimdall.infra.redis.client import FAILURES, connect
 from tests.support.services import NOBODY
 
 

@@ -8,20 +8,20 @@ from unittest.mock import Mock
 
 import pytest
 
-from heimdall.doctor.finding import State
-from heimdall.outcomes import Outcomes, StoreUnreachable
-from heimdall.store.client import FAILURES, connect
-from heimdall.store.listing import Selection
+from heimdall.client.outcomes import Outcomes, StoreUnreachable
+from heimdall.infra.redis.client import FAILURES, connect
+from heimdall.infra.redis.listing import Selection
+from heimdall_apps.cli.commands.dead.replay import StoredOutcomes, StoredState
+from heimdall_apps.cli.commands.doctor.service.store import examine_store
+from heimdall_apps.cli.console.finding import State
 from tests.support.own_servers import needs_own_servers
 from tests.support.redis_groups import SERVICE, Group, redis_cluster, redis_sentinel
 from tests.support.services import NOBODY
 from tests.support.waiting import until
-from worker.commands.dead.replay import StoredOutcomes, StoredState
-from worker.commands.doctor.store import examine_store
 from worker.config import Settings
 from worker.factory import build_store
+from worker.feedback.trial.evidence import EvidenceStore
 from worker.store.cache import FrontEntry, OutputCache, row_key
-from worker.store.evidence import EvidenceStore
 from worker.store.fleet import FleetBoard
 from worker.store.outcomes import OutcomeStore
 from worker.store.recent import Listed, RecentIndex

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from redis.asyncio.sentinel import MasterNotFoundError
 
-from heimdall.store import sentinels
-from heimdall.store.sentinels import Sentinels
+from heimdall.infra.redis import sentinels
+from heimdall.infra.redis.sentinels import Sentinels
 
 OLD, NEW = ("old", 6379), ("new", 6379)
 DEAD, SILENT = "dead", "silent"

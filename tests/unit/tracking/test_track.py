@@ -8,9 +8,9 @@ from geographiclib.geodesic import Geodesic
 
 from bench.accuracy.tracks import read_series, score, simulate
 from heimdall import CaptureError, Track
+from heimdall.numerics.tracking.imm import ImmFilter
+from heimdall.numerics.tracking.tracks import Tracks
 from heimdall.output.event_data import format_motion
-from heimdall.tracking.imm import ImmFilter
-from heimdall.tracking.tracks import Tracks
 from heimdall.wire.time import format_datetime_ns
 from tests.support.networks import Layout, builtin
 from tests.support.real_data import real_data

@@ -1,8 +1,8 @@
 import pytest
 
-from heimdall.amqp.channel import check_url
+from heimdall.client.outcomes import open_redis
+from heimdall.client.transport.channel import check_url
 from heimdall.errors import CaptureError, InvalidUrl
-from heimdall.outcomes import open_redis
 from heimdall.wire.urls import parse_url, redis_address, split_urls
 
 CUT_LOGINS = ["me:12345/rest", "me:12345?rest", "me:12345#rest", ":12345/rest", "me:/rest", "m/e:rest", "me:1@2/rest"]

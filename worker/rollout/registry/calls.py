@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Any
 
 from heimdall.errors import ModelRejected
-from worker.child import Line, Tell
-from worker.errors import Unavailable
 from worker.rollout.manifest import Manifest
 from worker.rollout.plan import RegistryView, VersionRecord
 from worker.rollout.registry.client import DIGEST_TAG, Registry
+from worker.runtime.child import Line, Tell
+from worker.runtime.errors import Unavailable
 
 _registry = lru_cache(maxsize=1)(partial(Registry, with_metrics=False))
 

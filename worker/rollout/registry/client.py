@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from heimdall.errors import HeimdallError, ModelRejected
-from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
+from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from heimdall.wire.control import Rollback
 from worker.rollout.manifest import INHERIT_TAG, MANIFEST_TAG, Manifest, manifest_in
 from worker.rollout.plan import (

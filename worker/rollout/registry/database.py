@@ -10,8 +10,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from worker.errors import Unavailable
 from worker.rollout.registry.mlflow_library import load_mlflow, sqlite_file
+from worker.runtime.errors import Unavailable
 
 _SCHEMES: Final = ("sqlite", "postgresql", "mysql", "mssql")
 

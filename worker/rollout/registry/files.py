@@ -6,7 +6,7 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
 from heimdall.errors import ModelRejected
-from heimdall.model.files import CONTRACT_NAME, MODEL_NAME
+from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME
 from worker.rollout.registry.mlflow_library import file_transfer, load_mlflow
 from worker.rollout.registry.sources import check_source, companion_folders, local_path, source_files
 from worker.rollout.version_files import OVERRIDDEN_NAME, joint_digest, write_receipt
@@ -69,7 +69,7 @@ class Downloader:
 
     def extract_contract(self) -> None:
         """Copy the embedded contract into a file, beside any that the version has. Readers need not open the graph."""
-        from heimdall.model.contract.document import METADATA_KEY  # noqa: PLC0415 - imports SciPy
+        from heimdall.inference.contract.document import METADATA_KEY  # noqa: PLC0415 - imports SciPy
 
         file = self.directory / CONTRACT_NAME
         if embedded := self._structure().metadata.get(METADATA_KEY):

@@ -25,7 +25,7 @@ from typing import Any, Final
 import aiohttp
 import orjson
 
-from heimdall.support.whole_files import write_whole
+from heimdall.infra.whole_files import write_whole
 from worker.rollout.plan import RegistryView, VersionRecord
 
 FINGERPRINT_S: Final = 2.0

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from heimdall.errors import ModelRejected
 from heimdall.wire.urls import parse_url
-from worker.errors import Unavailable
+from worker.runtime.errors import Unavailable
 
 NOT_THERE: Final = frozenset({"RESOURCE_DOES_NOT_EXIST", "INVALID_PARAMETER_VALUE"})
 """MLflow error codes that mean "not found"."""

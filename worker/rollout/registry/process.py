@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from heimdall.errors import ModelRejected
-from worker import child
-from worker.errors import Unavailable
 from worker.rollout.manifest import Manifest
 from worker.rollout.plan import RegistryView, VersionRecord
 from worker.rollout.registry import calls
 from worker.rollout.registry.fingerprint import LastView, parse_view, registry_fingerprint
+from worker.runtime import child
+from worker.runtime.errors import Unavailable
 
 IDLE_S: Final = 10.0
 """Idle time in seconds after which the child process is killed.

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from heimdall.model.files import CONTRACT_NAME, file_digest
+from heimdall.inference.model.files import CONTRACT_NAME, file_digest
 from worker.rollout.registry.mlflow_library import (
     ALREADY_THERE,
     NOT_THERE,

@@ -15,17 +15,17 @@ from aiormq.exceptions import ChannelInvalidStateError
 from typer.testing import CliRunner
 
 from heimdall import BrokerUnreachable
-from heimdall.amqp.connect import broker_errors
 from heimdall.errors import ModelRejected
+from heimdall.infra.rabbitmq.connect import broker_errors
 from heimdall.wire.control import CommandReply, ServedVersion
+from heimdall_apps.cli.commands.ctl import cli as ctl
+from heimdall_apps.cli.commands.ctl.cli import ExitCode, app, exit_code
+from heimdall_apps.cli.commands.ctl.execution import carry_out
+from heimdall_apps.cli.commands.ctl.order import Change, Choice, Order
+from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
+from heimdall_apps.cli.commands.ctl.status import OrderStatus
+from heimdall_apps.cli.commands.ctl.swap_figures import LiveReport, SwapFigures, p99_ratio, read_event
 from tests.support.models import write_model
-from worker.commands.ctl import cli as ctl
-from worker.commands.ctl.cli import ExitCode, app, exit_code
-from worker.commands.ctl.execution import carry_out
-from worker.commands.ctl.order import Change, Choice, Order
-from worker.commands.ctl.registry_changes import Rollouts
-from worker.commands.ctl.status import OrderStatus
-from worker.commands.ctl.swap_figures import LiveReport, SwapFigures, p99_ratio, read_event
 from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, TRIAL_TAG, WEIGHT_TAG
 from worker.rollout.registry.history import OWNER_TAG
 
@@ -401,7 +401,7 @@ async def test_live_report_compares_events_before_and_after_a_promotion(monkeypa
 
     Events for the items of a batch job include no latency.
     """
-    monkeypatch.setattr("worker.commands.ctl.swap_figures.AFTERMATH_S", 0.0)
+    monkeypatch.setattr("heimdall_apps.cli.commands.ctl.swap_figures.AFTERMATH_S", 0.0)
     message = {"data": {"model_version": "1", "model": {"version": "1"}, "timings_ms": {"total": 4.0}}}
     good = read_event("localization.complete", json.dumps(message).encode())
     message["data"]["model"] = {"version": "2"}

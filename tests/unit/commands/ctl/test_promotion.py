@@ -10,13 +10,13 @@ import pytest
 import structlog
 
 from heimdall.errors import HeimdallError, ModelRejected
+from heimdall_apps.cli.commands.ctl.cli import exit_code
+from heimdall_apps.cli.commands.ctl.execution import carry_out, promote
+from heimdall_apps.cli.commands.ctl.order import Order
+from heimdall_apps.cli.commands.ctl.status import OrderStatus
 from tests.support.rollouts import NAME, Killed, Site, Worker
-from worker.commands.ctl.cli import exit_code
-from worker.commands.ctl.execution import carry_out, promote
-from worker.commands.ctl.order import Order
-from worker.commands.ctl.status import OrderStatus
-from worker.errors import Unavailable
 from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, PRODUCTION
+from worker.runtime.errors import Unavailable
 
 OPERATIONS = 8
 

@@ -6,9 +6,9 @@ import pytest
 from rich.console import Console
 
 from heimdall.wire.control import CommandReply, Rollback, ServedVersion
-from worker.commands.ctl.order import Change, Order
-from worker.commands.ctl.status import OrderStatus
-from worker.commands.ctl.view import live, show
+from heimdall_apps.cli.commands.ctl.order import Change, Order
+from heimdall_apps.cli.commands.ctl.status import OrderStatus
+from heimdall_apps.cli.commands.ctl.view import live, show
 
 
 def reply(instance: str, version: str = "2", *, ok: bool = True, detail: str = "done") -> CommandReply:

@@ -9,11 +9,11 @@ from typing import Any, cast
 import pytest
 
 from heimdall.errors import BrokerUnreachable
-from worker.commands.dead.amqp10.connection import Received
-from worker.commands.dead.amqp10.message import read_message
-from worker.commands.dead.amqp10.values import Described, Foreign, Reader, Symbol, Ulong, encode
-from worker.commands.dead.amqp10_fallback import Amqp10Letters, open_amqp10_letters, ranges
-from worker.commands.dead.letter import UNREADABLE
+from heimdall_apps.cli.commands.dead.amqp10.connection import Received
+from heimdall_apps.cli.commands.dead.amqp10.message import read_message
+from heimdall_apps.cli.commands.dead.amqp10.values import Described, Foreign, Reader, Symbol, Ulong, encode
+from heimdall_apps.cli.commands.dead.amqp10_fallback import Amqp10Letters, open_amqp10_letters, ranges
+from heimdall_apps.cli.commands.dead.letter import UNREADABLE
 
 # As RabbitMQ 4.3.6 delivered it: a job that expired in the queue d-job, with a uuid as property p and 1 as q.
 LETTER = bytes.fromhex(
@@ -128,7 +128,7 @@ async def test_error_raised_by_the_caller_keeps_its_message(monkeypatch: pytest.
     async def opened(*_: object) -> AsyncIterator[EmptyQueue]:
         yield EmptyQueue()
 
-    monkeypatch.setattr("worker.commands.dead.amqp10_fallback.open_receiver", opened)
+    monkeypatch.setattr("heimdall_apps.cli.commands.dead.amqp10_fallback.open_receiver", opened)
     with pytest.raises(BrokerUnreachable, match=r"^the job is refused$"):
         async with open_amqp10_letters("amqp://broker/", "heimdall.dead", 1):
             raise BrokerUnreachable("the job is refused")

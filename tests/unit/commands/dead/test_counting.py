@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from worker.commands.dead import queue
+from heimdall_apps.cli.commands.dead import queue
 
 
 @pytest.mark.parametrize(("answers", "count"), [([(0.3, 0), (0.3, 0), (0.1, 38)], 38), ([(0.01, 0)], 0)])

@@ -14,14 +14,14 @@ from hypothesis import strategies as st
 from rich.console import Console
 from typer.testing import CliRunner
 
-from heimdall.commands.common.exits import ExitCode
-from heimdall.jobs.digests import input_digest
+from heimdall.inference.parsing.digests import input_digest
+from heimdall_apps.cli.commands.dead.cli import app
+from heimdall_apps.cli.commands.dead.explain import Explanation
+from heimdall_apps.cli.commands.dead.letter import CODES, Selection, is_job_id, read_letter, since
+from heimdall_apps.cli.commands.dead.replay import ReplayOptions, StoredState, judge
+from heimdall_apps.cli.commands.dead.view import show_letter, show_list
+from heimdall_apps.cli.console.exits import ExitCode
 from tests.support.services import NOBODY
-from worker.commands.dead.cli import app
-from worker.commands.dead.explain import Explanation
-from worker.commands.dead.letter import CODES, Selection, is_job_id, read_letter, since
-from worker.commands.dead.replay import ReplayOptions, StoredState, judge
-from worker.commands.dead.view import show_letter, show_list
 
 NS = 1_000_000_000
 HEADERS = {

@@ -8,7 +8,7 @@ from typing import IO
 
 import pytest
 
-from worker.commands.dead.options import confirmed
+from heimdall_apps.cli.commands.dead.options import confirmed
 
 
 @pytest.fixture

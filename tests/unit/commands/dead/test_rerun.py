@@ -6,12 +6,12 @@ from dataclasses import asdict
 
 import pytest
 
-from heimdall.model.contract.document import METADATA_KEY
-from heimdall.model.files import file_digest
-from heimdall.solver import BUILTIN
-from heimdall.support.job_errors import NoCommonSignal
+from heimdall.errors.jobs import NoCommonSignal
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.contract.document import METADATA_KEY
+from heimdall.inference.model.files import file_digest
+from heimdall_apps.cli.commands.dead.rerun import work
 from tests.support.graphs import record
-from worker.commands.dead.rerun import work
 from worker.rollout.onnx_file import read_onnx
 
 
@@ -46,5 +46,5 @@ def test_rejection_after_inference_is_reproduced(steps, monkeypatch):
     def refuse(*_):
         raise NoCommonSignal("nothing in common")
 
-    monkeypatch.setattr("heimdall.locating.fixes.assess", refuse)
+    monkeypatch.setattr("heimdall.inference.fixes.assess", refuse)
     assert steps()["fix"]["code"] == "receiver_mismatch"

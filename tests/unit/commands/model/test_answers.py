@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from onnx import TensorProto, helper
 
-from heimdall.doctor.finding import State
+from heimdall_apps.cli.console.finding import State
 from tests.support.deadly_graphs import add_constants, before_column
 from tests.support.graphs import Shape, contract, iq_golden, tensor_golden
 from tests.unit.commands.models import (

@@ -12,16 +12,16 @@ from hypothesis import strategies as st
 from onnx import TensorProto, helper
 from pydantic import ValidationError
 
-from heimdall.doctor.finding import State
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.contract.inputs import ColumnName
-from heimdall.model.graph import Tensor
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.contract.inputs import ColumnName
+from heimdall.inference.model.graph import Tensor
+from heimdall_apps.cli.commands.model.init.draft import draft
+from heimdall_apps.cli.commands.model.init.known_values import is_draft
+from heimdall_apps.cli.commands.model.inputs import Candidate
+from heimdall_apps.cli.console.finding import State
 from tests.support.families import SET_FAMILIES, family
 from tests.support.upstream import UPSTREAM
 from tests.unit.commands.models import examined
-from worker.commands.model.init.draft import draft
-from worker.commands.model.init.known_values import is_draft
-from worker.commands.model.inputs import Candidate
 from worker.rollout.onnx_file import OnnxFile, read_onnx
 
 EXAMPLES = Path(__file__).parents[4] / "examples"

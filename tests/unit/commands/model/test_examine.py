@@ -6,9 +6,11 @@ from pathlib import Path
 import onnx
 import pytest
 
-from heimdall.doctor.finding import State
-from heimdall.model.files import file_digest
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall.inference.model.files import file_digest
+from heimdall_apps.cli.commands.model.check.command import examine_in_child
+from heimdall_apps.cli.commands.model.inputs import Candidate
+from heimdall_apps.cli.console.finding import State
 from tests.support.deadly_graphs import endless, greedy
 from tests.support.graphs import LINEAR, Shape, contract, mask_input, mel_input, record, tensor_golden, write
 from tests.unit.commands.models import (
@@ -23,9 +25,7 @@ from tests.unit.commands.models import (
     statuses,
     unknown_operator,
 )
-from worker.child import ChildLimits
-from worker.commands.model.check.command import examine_in_child
-from worker.commands.model.inputs import Candidate
+from worker.runtime.child import ChildLimits
 
 LIMITS = ChildLimits(120.0, 4 * 1024**3)
 DEADLY = Path(__file__).resolve().parents[3] / "support" / "deadly"

@@ -7,12 +7,12 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.dsp.signal_statistics import STATISTICS
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.files import MODEL_NAME
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.model.files import MODEL_NAME
+from heimdall.numerics.signal.signal_statistics import STATISTICS
+from heimdall_apps.cli.commands.model.cli import app
+from heimdall_apps.cli.commands.model.familiar import halves
 from tests.support.graphs import load, metadata
-from worker.commands.model.cli import app
-from worker.commands.model.familiar import halves
 
 JOBS = 60
 LENGTH = 256

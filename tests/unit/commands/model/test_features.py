@@ -9,10 +9,10 @@ import pytest
 from typer.testing import CliRunner
 
 import heimdall
-from heimdall.cli import app
-from heimdall.jobs.reading import read_sigmf
-from heimdall.model.features import FEATURES_VERSION
+from heimdall.inference.features.tensors import FEATURES_VERSION
+from heimdall.inference.parsing.reading import read_sigmf
 from heimdall.wire.labels import TRUTH, Annotation
+from heimdall_apps.cli.main import app
 from tests.support.graphs import contract, load, mel_input, metadata, tone, write
 from tests.support.runs import admitted, filled_runs
 from tests.unit.jobs.messages import Message

@@ -2,10 +2,10 @@
 
 import pytest
 
-from heimdall.locating.loading import load_model
-from heimdall.model.session import SessionOptions
+from heimdall.inference.model.loading import load_model
+from heimdall.inference.model.session import SessionOptions
+from heimdall_apps.cli.commands.model.inputs import candidate, contract_document
 from tests.support.graphs import contract, write
-from worker.commands.model.inputs import candidate, contract_document
 
 
 @pytest.mark.parametrize(

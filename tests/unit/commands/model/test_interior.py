@@ -8,17 +8,17 @@ import pytest
 from onnx import TensorProto, helper
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.doctor.finding import State
-from heimdall.locating.loading import load_model
-from heimdall.model.session import SessionOptions
+from heimdall.inference.model.loading import load_model
+from heimdall.inference.model.session import SessionOptions
+from heimdall_apps.cli.commands.model.check import command, interior
+from heimdall_apps.cli.commands.model.check.report import Report
+from heimdall_apps.cli.commands.model.inputs import Candidate
+from heimdall_apps.cli.console.finding import State
+from heimdall_apps.cli.main import app
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.iq_graphs import LENGTH, iq_contract, node, write_model, write_recording
 from tests.unit.commands.models import examined, only, statuses
-from worker.child import ChildLimits, Ended
-from worker.commands.model.check import command, interior
-from worker.commands.model.check.report import Report
-from worker.commands.model.inputs import Candidate
+from worker.runtime.child import ChildLimits, Ended
 
 CONSTANTS = {
     "cells": np.float32([[-900, -900], [0, 0], [900, 900]]),

@@ -6,8 +6,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from worker.commands.model.inputs import NoSuchModel
-from worker.commands.model.options import FileKind, check_output
+from heimdall_apps.cli.commands.model.inputs import NoSuchModel
+from heimdall_apps.cli.commands.model.options import FileKind, check_output
 
 ROOT = Path(__file__).parents[4]
 

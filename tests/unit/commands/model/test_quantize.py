@@ -10,17 +10,17 @@ import pytest
 from onnx import TensorProto, helper, numpy_helper
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.locating.loading import load_model
-from heimdall.model.contract.document import METADATA_KEY
-from heimdall.model.files import file_digest
-from heimdall.model.golden import in_tolerances
-from heimdall.model.session import SessionOptions
+from heimdall.inference.contract.document import METADATA_KEY
+from heimdall.inference.model.files import file_digest
+from heimdall.inference.model.golden import in_tolerances
+from heimdall.inference.model.loading import load_model
+from heimdall.inference.model.session import SessionOptions
+from heimdall_apps.cli.commands.model.quantize import steps
+from heimdall_apps.cli.commands.model.quantize.layers import nodes_to_quantise
+from heimdall_apps.cli.commands.model.quantize.report import Comparison, Shift
+from heimdall_apps.cli.main import app
 from tests.support.children import children_in_process, use_real_children  # noqa: F401
 from tests.support.graphs import contract, mel_input, metadata, tone
-from worker.commands.model.quantize import steps
-from worker.commands.model.quantize.layers import nodes_to_quantise
-from worker.commands.model.quantize.report import Comparison, Shift
 
 RECORDINGS = 24
 ORIGIN = {"latitude": 45.0, "longitude": 7.5}

@@ -8,8 +8,8 @@ import onnx
 import pytest
 from typer.testing import CliRunner
 
-from heimdall.cli import app
-from heimdall.solver import BUILTIN
+from heimdall.inference.builtin import BUILTIN
+from heimdall_apps.cli.main import app
 from tests.support.models import SAMPLE_RATE, tone, write_model
 from tests.support.upstream import UPSTREAM
 

@@ -8,12 +8,12 @@ import librosa
 import numpy as np
 import pytest
 
-from heimdall.dsp.spectrogram.log_mel import LogMel
-from heimdall.model.contract.document import ModelContract
-from heimdall.model.graph import Tensor
-from worker.commands.model.init.draft import draft
-from worker.commands.model.init.stated import Preset, Stated, parse_value
-from worker.commands.model.inputs import NoSuchModel, read_recording
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.model.graph import Tensor
+from heimdall.numerics.signal.spectrogram.log_mel import LogMel
+from heimdall_apps.cli.commands.model.init.draft import draft
+from heimdall_apps.cli.commands.model.init.stated import Preset, Stated, parse_value
+from heimdall_apps.cli.commands.model.inputs import NoSuchModel, read_recording
 from worker.rollout.onnx_file import OnnxFile
 
 LIBRARIES = (Preset.LIBROSA, Preset.TORCHAUDIO)

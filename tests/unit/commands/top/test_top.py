@@ -8,11 +8,11 @@ from prometheus_client.parser import text_string_to_metric_families
 from typer.testing import CliRunner
 
 from heimdall.wire.control import CommandReply, ReceiverFigures
-from worker.commands.top import cli
-from worker.commands.top.cli import app
-from worker.commands.top.figures import figures, histogram_quantile, read_metrics
-from worker.commands.top.receivers import merged, titled
-from worker.commands.top.sources import View, _joined
+from heimdall_apps.cli.commands.top import cli
+from heimdall_apps.cli.commands.top.cli import app
+from heimdall_apps.cli.commands.top.figures import figures, histogram_quantile, read_metrics
+from heimdall_apps.cli.commands.top.receivers import merged, titled
+from heimdall_apps.cli.commands.top.sources import View, _joined
 from worker.telemetry.metrics import Metrics
 
 

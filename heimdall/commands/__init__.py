@@ -1,1 +1,0 @@
-"""The commands of `heimdall`, one module each."""

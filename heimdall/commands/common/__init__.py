@@ -1,1 +1,0 @@
-"""What the commands share: options, exit codes, consoles and tables."""

@@ -1,1 +1,0 @@
-"""`heimdall doctor`: find configuration errors by making the same calls as a real client."""

@@ -1,1 +1,0 @@
-"""Read recordings from disk: file formats, time windows and watched folders."""

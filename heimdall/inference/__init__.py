@@ -1,0 +1,5 @@
+"""From a job to its result. The worker and `heimdall locate --local` share this code.
+
+In the order of a job: `parsing` reads its message, `features` computes what the `contract` asks for, `runs` feeds the
+`model`, `fixes` reads the outputs and has their `quality` assessed, and `results` writes the JSON.
+"""

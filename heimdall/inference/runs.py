@@ -1,0 +1,206 @@
+"""Decode a batch of items, compute their features and run the ONNX graph on them. This may run in a thread."""
+
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import groupby
+from typing import Final, Self
+
+import numpy as np
+
+from heimdall.errors.jobs import JobError
+from heimdall.inference.contract.document import ModelContract
+from heimdall.inference.features.receiver_rows import TOGETHER_IQ, Item, ReceiverRows
+from heimdall.inference.features.tensors import Tensors
+from heimdall.inference.fixes import JobSpec, RawOutput
+from heimdall.inference.model.model import Model
+
+TIMED_TOGETHER_IQ: Final = 1 << 19
+"""Maximum number of IQ samples whose features are computed in one call, if the model uses times of arrival.
+
+Measuring times of arrival has a high overhead per call, so this limit is larger than the general one, `TOGETHER_IQ`.
+"""
+SEARCHED_TOGETHER_IQ: Final = 2_250_000
+"""The same limit for a model that searches for the signal. It is a micro-batch of typical jobs, and takes 17 MiB.
+
+The search has so many small steps that it gains more from running each for many jobs than from keeping IQ in the cache.
+"""
+
+Decoded = tuple[ReceiverRows, bool]
+"""What is kept after decoding an item: its receiver-to-row assignment, and whether the IQ was clipped."""
+
+
+@dataclass(eq=False, slots=True)
+class StepTimes:
+    """Seconds that a job spent in each step."""
+
+    queue: float = 0.0
+    decode: float = 0.0
+    features: float = 0.0
+    inference: float = 0.0
+    geometry: float = 0.0
+
+    @property
+    def seconds(self) -> tuple[float, ...]:
+        """The duration of each processing step in seconds, in the order of `heimdall.inference.results.STEPS`."""
+        return self.queue, self.decode, self.features, self.inference, self.geometry
+
+
+@dataclass(eq=False, slots=True)
+class Sample:
+    """One item to locate: a whole recording, or one window of a batch job.
+
+    Attributes:
+        times: the step durations, shared by all items of the job.
+        index: the item's index within the job.
+        length: number of IQ samples per receiver.
+        iq_count: total number of IQ samples of all receivers.
+    """
+
+    job: JobSpec
+    times: StepTimes
+    index: int
+    length: int
+    iq_count: int
+
+
+def samples_of(job: JobSpec, times: StepTimes) -> list[Sample]:
+    """Return the items to locate in a job, one per window."""
+    channels, ranges = job.recording.channels, job.recording.ranges
+    return [Sample(job, times, index, length, length * channels) for index, (_, length) in enumerate(ranges)]
+
+
+def split(weights: Iterable[int], limit: int) -> Iterator[range]:
+    """Yield consecutive index ranges whose weights sum to at most `limit`. A heavier element gets its own range."""
+    start = end = total = 0
+    for weight in weights:
+        if end > start and total + weight > limit:
+            yield range(start, end)
+            start, total = end, 0
+        end, total = end + 1, total + weight
+    if end > start:
+        yield range(start, end)
+
+
+def _together_iq(contract: ModelContract) -> int:
+    if not (contract.needs_arrivals and contract.timing):
+        return TOGETHER_IQ
+    return SEARCHED_TOGETHER_IQ if contract.timing.searches else TIMED_TOGETHER_IQ
+
+
+@dataclass(eq=False, slots=True)
+class Run:
+    """A batch of items with the same feature shape, and their input tensors for one ONNX run.
+
+    Attributes:
+        tensors: the inputs in canonical axis order, with one row per item.
+        decoded: the items whose features have been computed.
+        errors: the items that failed. Any exception other than a `JobError` is a bug.
+    """
+
+    model: Model
+    samples: Sequence[Sample]
+    tensors: Tensors
+    decoded: dict[Sample, Decoded] = field(default_factory=dict)
+    errors: dict[Sample, Exception] = field(default_factory=dict)
+
+    @classmethod
+    def allocate(cls, model: Model, samples: Sequence[Sample]) -> Self:
+        """Create an inference batch whose input tensors are allocated but not yet filled."""
+        return cls(model, samples, model.plan.allocate(len(samples), samples[0].length))
+
+    def fill(self, rows: range) -> None:
+        """Decode the items in `rows`, and write their features into the tensors.
+
+        Short items are processed together to amortise numpy's call overhead. Long items are processed one by one, while
+        their decoded IQ is still in the CPU cache.
+        """
+        for part in split([self.samples[row].iq_count for row in rows], _together_iq(self.model.contract)):
+            items = [(row, self._decode(self.samples[row])) for row in rows[part.start : part.stop]]
+            for layout, alike in groupby(items, key=lambda entry: entry[1] and entry[1].layout):
+                if layout is not None:
+                    self._fill([(row, item) for row, item in alike if item is not None])
+
+    def compute(self) -> list[RawOutput]:
+        """Run the ONNX graph on this batch. The features of all its items must already have been computed.
+
+        Raises:
+            RuntimeError: the graph failed, or its outputs have wrong shapes.
+        """
+        computed = self.model.run(self.tensors)
+        self.model.check_shapes(computed, len(self.samples))
+        outputs = computed | {name: self.tensors[name] for name in self.model.plan.measures}
+        return [
+            RawOutput(rows, {name: values[index] for name, values in outputs.items()}, clipped)
+            for index, (rows, clipped) in enumerate(map(self.decoded.__getitem__, self.samples))
+        ]
+
+    def part(self, rows: Iterable[int]) -> Run:
+        """Return an inference batch with only the given rows, whose features must already have been computed."""
+        kept = list(rows)
+        if len(kept) == len(self.samples):
+            return self
+        tensors = {name: tensor[kept] for name, tensor in self.tensors.items()}
+        return Run(self.model, [self.samples[row] for row in kept], tensors, self.decoded)
+
+    def without_errors(self) -> Run:
+        """Return an inference batch with only the items whose features were computed successfully."""
+        return self.part(row for row, sample in enumerate(self.samples) if sample in self.decoded)
+
+    @classmethod
+    def combined(cls, runs: Sequence[Self]) -> Self:
+        """Concatenate inference batches whose features have been computed.
+
+        To save memory, the tensors of the original batches become views of the combined tensors.
+        """
+        samples: list[Sample] = []
+        decoded: dict[Sample, Decoded] = {}
+        tensors = {name: np.concatenate([run.tensors[name] for run in runs]) for name in runs[0].tensors}
+        for run in runs:
+            rows = slice(len(samples), len(samples) + len(run.samples))
+            run.tensors = {name: tensor[rows] for name, tensor in tensors.items()}
+            samples += run.samples
+            decoded |= run.decoded
+        return cls(runs[0].model, samples, tensors, decoded)
+
+    def _decode(self, sample: Sample) -> Item | None:
+        started = time.perf_counter()
+        try:
+            item = self.model.item(sample.job.recording, sample.index)
+        except Exception as error:
+            self._fail(sample, error)
+            return None
+        sample.times.decode += time.perf_counter() - started
+        return item
+
+    def _fill(self, items: Sequence[tuple[int, Item]]) -> None:
+        """Compute the features of several batch items, and write them to adjacent rows of the input tensors.
+
+        The items must have the same sample shape and the same assignment of receivers to rows.
+        """
+        started = time.perf_counter()
+        try:
+            self.model.plan.fill(self.tensors, items[0][0], *[item for _, item in items])
+            items = [(row, self._without_outlier(row, item)) for row, item in items]
+        except Exception as error:
+            if len(items) == 1:
+                self._fail(self.samples[items[0][0]], error)
+            else:  # Find the item at fault.
+                for entry in items:
+                    self._fill([entry])
+            return
+        took = (time.perf_counter() - started) / len(items)
+        for row, item in items:
+            sample = self.samples[row]
+            sample.times.features += took
+            self.decoded[sample] = item.rows, item.capture.clipped
+
+    def _without_outlier(self, row: int, item: Item) -> Item:
+        """Fill the row again if one receiver alone puts the item far outside the training data."""
+        if (mended := self.model.plan.without_outlier(self.tensors, row, item)) is None:
+            return item
+        self.model.plan.fill(self.tensors, row, mended)
+        return mended
+
+    def _fail(self, sample: Sample, error: Exception) -> None:
+        self.errors[sample] = error.detach_traceback() if isinstance(error, JobError) else error

@@ -1,0 +1,1 @@
+"""Open, watch and close connections to RabbitMQ, for clients and workers alike."""

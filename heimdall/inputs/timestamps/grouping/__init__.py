@@ -1,0 +1,1 @@
+"""Decide which rows of a table belong to one transmission."""

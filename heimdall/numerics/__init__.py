@@ -1,0 +1,1 @@
+"""Pure numerical code, without I/O, clock, logging or asyncio."""

@@ -1,0 +1,1 @@
+"""Measure the delays of a detected signal precisely, with their variances."""

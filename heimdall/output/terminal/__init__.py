@@ -1,0 +1,1 @@
+"""Format fixes and tracks for the terminal."""

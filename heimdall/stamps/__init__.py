@@ -1,1 +1,0 @@
-"""Read tables and streams of arrival timestamps ("stamps"), and turn them into jobs."""

@@ -1,1 +1,0 @@
-"""Private helpers that several packages share. Nothing here is part of the API."""

@@ -1,0 +1,130 @@
+"""Options shared by the commands of `heimdall ctl`, and checks of their values."""
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+import typer
+
+from heimdall_apps.cli.options.parameters import DEFAULT_URL, Url, option, panel
+from worker.rollout import plan
+
+DEFAULT_TRACKING_URI: Final = "http://127.0.0.1:5000"
+DEFAULT_NAME: Final = plan.DEFAULT_NAME
+DEFAULT_TIMEOUT_S: Final = 60.0
+"""Default time to wait for the workers. It exceeds the model validation limit, HEIMDALL_PROOF_TIMEOUT_S."""
+
+_registry: Final = panel("Registry")
+
+
+def _matching(pattern: str, demand: str) -> Callable[[str | None], str | None]:
+    """Return a typer callback that rejects values not matching `pattern`, with `demand` as the error message."""
+    compiled = re.compile(pattern)
+
+    def check(value: str | None) -> str | None:
+        if value is not None and compiled.fullmatch(value) is None:
+            raise typer.BadParameter(f"{value!r:.80}: {demand}")
+        return value
+
+    return check
+
+
+check_version = _matching(
+    "[1-9][0-9]{0,11}", "give the version's number in the registry, such as 7, not a URL or a path"
+)
+_instance = _matching(
+    "(?!all$)[A-Za-z0-9_.-]{1,128}", "a worker's name must not be `all`, and may contain only letters, digits and _ . -"
+)
+check_name = _matching("[A-Za-z0-9_.-]{1,64}", "a model's name may contain only letters, digits and _ . -")
+
+
+def check_tracking_uri(uri: str | None) -> str | None:
+    """Validate the registry URI by the same rules as the worker.
+
+    Without this check, MLflow would treat a host name that lacks `http://` as a local folder.
+    """
+    from worker.config.urls import check_registry_uri  # noqa: PLC0415 - other commands start faster without it
+
+    try:
+        if uri is not None:
+            check_registry_uri(uri)
+    except ValueError as error:
+        raise typer.BadParameter(f"it {error}") from None
+    return uri
+
+
+Version = Annotated[
+    str, typer.Argument(metavar="VERSION", callback=check_version, help="Version number in the registry.")
+]
+OptionalVersion = Annotated[
+    str | None, typer.Argument(metavar="VERSION", callback=check_version, help="Version number in the registry.")
+]
+Weight = Annotated[
+    float | None,
+    option("--weight PERCENT", "Percentage of the sessions or jobs that the canary answers: above 0, and at most 100."),
+]
+CanarySplit = Annotated[
+    plan.Split | None,
+    option(
+        "--split session|job",
+        "What the weight is a share of. With `session`, a track stays on one version. With `job`, the canary gets "
+        "its share even of a single session. Default: `session`, or what this canary has already.",
+    ),
+]
+ExpectChange = Annotated[
+    bool,
+    option(
+        "--expect-change",
+        "The canary is meant to give different fixes, so do not withdraw it for disagreeing with production.",
+    ),
+]
+Off = Annotated[bool, option("--off", "Stop the canary or the shadow.")]
+Report = Annotated[bool, option("--report", "Print statistics on the jobs that were answered during the promotion.")]
+Reason = Annotated[
+    str,
+    option(
+        "--reason TEXT",
+        "The reason for the change. It is recorded in the registry with your user name, unless you give --instance.",
+    ),
+]
+Instance = Annotated[
+    str | None,
+    option(
+        "--instance NAME", "Send the command to this worker only, without changing the registry.", callback=_instance
+    ),
+]
+TrackingUri = Annotated[
+    str,
+    _registry(
+        "--tracking-uri URI",
+        "URL of the MLflow server, or of its database: sqlite:///…",
+        envvar="HEIMDALL_MLFLOW_TRACKING_URI",
+        callback=check_tracking_uri,
+    ),
+]
+Name = Annotated[
+    str,
+    _registry("--name NAME", "Name of the registered model.", envvar="HEIMDALL_MODEL_NAME", callback=check_name),
+]
+Timeout = Annotated[
+    float, option("--timeout SECONDS", "How long to wait for the workers' replies, in seconds.", min=0.1)
+]
+AsJson = Annotated[bool, option("--json", "Print one JSON object.")]
+
+
+@dataclass(frozen=True, slots=True)
+class FleetOptions:
+    """Options for connecting to the workers and printing their replies."""
+
+    url: Url = DEFAULT_URL
+    timeout: Timeout = DEFAULT_TIMEOUT_S
+    json: AsJson = False
+
+
+@dataclass(frozen=True, slots=True)
+class RegistryOptions:
+    """Options that select the MLflow registry and the registered model."""
+
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI
+    name: Name = DEFAULT_NAME

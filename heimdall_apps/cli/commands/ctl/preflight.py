@@ -1,0 +1,109 @@
+"""Warnings shown to the operator before a version becomes production, canary or shadow. All calls block."""
+
+from pathlib import Path
+from typing import Final
+
+import onnx
+from pydantic import ValidationError
+
+from heimdall.errors import ModelRejected, reason_of
+from heimdall.inference.contract.document import METADATA_KEY, ModelContract, parse_contract
+from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME
+from heimdall.wire.text import printable
+from heimdall.wire.validation import explain
+from heimdall_apps.cli.commands.ctl.compatibility import newly_refused
+from heimdall_apps.cli.commands.ctl.evidence import fleet_figures
+from worker.rollout.contradiction import contradict_together
+from worker.rollout.plan import VersionRecord, plan_rollout, rollback_of
+from worker.rollout.registry.client import Registry
+from worker.rollout.version_files import contract_path
+from worker.runtime.child import ChildLimits, run_child
+from worker.telemetry.performance import summarise
+
+_SECOND_OPINION: Final = "heimdall_apps.cli.commands.ctl.second_opinion"
+_LIMITS: Final = ChildLimits(cpu_s=30.0, data_bytes=4 << 30)
+"""Enough to load two models that workers accept, and to run a few recordings on them."""
+_STATES: Final = {"fail": "fails", "unknown": "has too little evidence for"}
+
+
+def warnings_about(registry: Registry, version: str) -> list[str]:
+    """Return warnings about deploying a model version.
+
+    The operator is warned if the version was rolled back earlier, if it rejects jobs that the current production
+    version accepts, or if it contradicts production on production's golden recordings.
+
+    Raises:
+        ModelRejected: there is no such version.
+        Unavailable: the registry does not answer.
+    """
+    record = registry.find(version=version)
+    rollback = rollback_of(version, record.tags)
+    overridden = [] if rollback is None else [f"this command overrides an earlier rollback; {rollback}"]
+    production = _production_besides(registry, version)
+    return overridden + (list(map(printable, _differences(registry, production, record))) if production else [])
+
+
+def objections(registry: Registry, version: str, amqp_url: str, name: str) -> list[str]:
+    """Return what `heimdall model judge` holds against a version that workers have tried beside production."""
+    production = _production_besides(registry, version)
+    if production is None:
+        return []
+    fleet = fleet_figures(amqp_url, name)
+    is_tried = bool(summarise(version, fleet.reports(version))["compared_count"])
+    points = fleet.judge(registry.find(version=version), production.version)
+    return [
+        printable(
+            f"version {version} {_STATES[point.state]} the check `{point.name}` of `heimdall model judge`: "
+            f"{point.detail}"
+        )
+        for point in points
+        # A rollback has its own warning. A version that was never compared is promoted without a trial on purpose.
+        if point.name != "rollback" and (point.state == "fail" or (point.state == "unknown" and is_tried))
+    ]
+
+
+def _production_besides(registry: Registry, version: str) -> VersionRecord | None:
+    try:
+        production = plan_rollout(registry.view()).primary
+    except ModelRejected:  # Nothing serves yet.
+        return None
+    return None if production.version == version else production
+
+
+def _differences(registry: Registry, production: VersionRecord, record: VersionRecord) -> list[str]:
+    unlike = f"production (version {production.version})"
+    try:
+        with registry.download(production) as ours, registry.download(record) as theirs:
+            if record.digest is None and contract_path(theirs) is None:
+                return []  # It can only inherit production's contract, and workers then test its fixes.
+            kinds = newly_refused(_contract(ours, production), _contract(theirs, record))
+            contradiction = _contradiction(ours, theirs)
+    except Exception as error:  # Only workers need access to the files, and they decide whether a version is valid.
+        reason = explain(error) if isinstance(error, ValidationError) else reason_of(error)
+        return [f"the contracts of versions {production.version} and {record.version} cannot be compared: {reason}"]
+    refusals = [f"unlike {unlike}, version {record.version} rejects {kind}" for kind in kinds]
+    return refusals + ([f"version {record.version} contradicts {unlike} {contradiction}"] if contradiction else [])
+
+
+def _contradiction(production: Path, candidate: Path) -> str | None:
+    """Describe where a candidate contradicts production's golden recordings. Validation reports one that cannot run."""
+    order = {"production": str(production), "candidate": str(candidate)}
+    compared = [line for line in run_child(_SECOND_OPINION, order, _LIMITS).lines if "sigmas" in line]
+    if not contradict_together([line["sigmas"] for line in compared]):
+        return None
+    farthest_m = max(line["distance_m"] for line in compared)
+    return (
+        f"on production's golden recordings: the two versions' fixes are up to {farthest_m:,.0f} m apart (recordings "
+        f"compared: {len(compared)})"
+    )
+
+
+def _contract(folder: Path, record: VersionRecord) -> ModelContract:
+    if (folder / CONTRACT_NAME).exists():
+        text = (folder / CONTRACT_NAME).read_bytes()
+    else:
+        metadata = onnx.load(folder / MODEL_NAME, load_external_data=False).metadata_props
+        text = next((entry.value.encode() for entry in metadata if entry.key == METADATA_KEY), b"")
+    if not text:
+        raise ModelRejected(f"version {record.version} has no contract")
+    return ModelContract.model_validate(parse_contract(text))

@@ -1,0 +1,1 @@
+"""The checks of a worker's environment. They need the extra `worker`."""

@@ -1,0 +1,1 @@
+"""`heimdall evaluate`: measure the accuracy of a model on labelled recordings."""

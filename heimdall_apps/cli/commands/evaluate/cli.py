@@ -1,0 +1,216 @@
+"""`heimdall evaluate DATASET`: measure the accuracy of a model on labelled recordings."""
+
+import asyncio
+import math
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import median
+from typing import Annotated, Final
+
+import orjson
+import typer
+from rich.console import Console
+from rich.table import Table
+
+from heimdall.client.options import JobOptions, time_limit_s
+from heimdall.errors import CaptureError
+from heimdall.errors.message import for_command
+from heimdall.evaluation.gate import Gate, parse_gate
+from heimdall.evaluation.labels import Labelled, find_labelled
+from heimdall.evaluation.locate import ask_all
+from heimdall.evaluation.plots import PlotsUnavailable, draw_all
+from heimdall.evaluation.report import METRICS, Evaluation, as_document, evaluate, read_report, write_report
+from heimdall.evaluation.scenes import Scene
+from heimdall_apps.cli.commands.evaluate.model_choice import EvaluatedModel
+from heimdall_apps.cli.console.exits import ExitCode, command_app, reporting_errors
+from heimdall_apps.cli.console.messages import progress_bar, silence_amqp, stderr, stdout
+from heimdall_apps.cli.options.option_groups import grouped
+from heimdall_apps.cli.options.parameters import AsJson, JobPriority, option
+
+REPORT: Final = "report.json"
+_SHOWN: Final = 5
+_DIGEST_SHOWN: Final = len("sha256:") + 12
+_TIMEOUT_S: Final = 30.0
+_BEACONS_SENT: Final = (
+    "The jobs were sent as beacons. Workers score them only if your RabbitMQ user is in their HEIMDALL_TRUTH_USERS; "
+    "`heimdall model list` shows each version's scores, and `heimdall model judge` compares them on the same jobs."
+)
+
+Datasets = Annotated[
+    list[Path],
+    typer.Argument(
+        metavar="DATASET",
+        help="Folders of labelled SigMF recordings, or report.json files of earlier runs.",
+    ),
+]
+FailIf = Annotated[
+    list[str] | None,
+    option("--fail-if CONDITION", 'Exit with code 1 if this condition holds, such as "coverage90<0.8"; repeatable.'),
+]
+Out = Annotated[Path | None, option("--out DIR", "Folder for report.json and plots.")]
+Timeout = Annotated[float, option("--timeout SECONDS", "Time limit per recording, in seconds.", min=0.1)]
+Beacons = Annotated[
+    bool, option("--beacons", "Send the ground truth too, so that the workers score a canary or shadow on it.")
+]
+Concurrency = Annotated[int, option("--concurrency N", "Number of concurrent jobs.", min=1, max=256)]
+
+
+app = command_app()
+
+
+@app.command(
+    epilog=(
+        "Exit codes: 0 evaluated; 1 a --fail-if condition holds, or a scene has no fix; 2 wrong input, nothing sent; "
+        '3 no answer from the broker. Example: heimdall evaluate drives/ --out out/eval --fail-if "coverage90<0.8"'
+    ),
+)
+@grouped
+def evaluate_command(  # noqa: PLR0913 - a command's options
+    datasets: Datasets,
+    *,
+    backend: EvaluatedModel,
+    beacons: Beacons = False,
+    fail_if: FailIf = None,
+    out: Out = None,
+    timeout: Timeout = _TIMEOUT_S,
+    concurrency: Concurrency = 16,
+    priority: JobPriority = None,
+    json: AsJson = False,
+) -> None:
+    """Measure the accuracy of the model that serves, or of a local one, on recordings with known positions."""
+    messages = stderr(soft_wrap=True)
+    with reporting_errors(messages):
+        gates = [parse_gate(text, METRICS) for text in fail_if or []]
+        if beacons:
+            _check_beacons(backend, datasets)
+        _create_output_folder(out)
+        earlier = [scene for path in datasets if path.is_file() for scene in _earlier_scenes(path)]
+        labelled = [recording for path in datasets if not path.is_file() for recording in find_labelled(path)]
+        options: JobOptions = {"timeout": timeout, "resample": True, "priority": priority or "normal"}
+        evaluation = evaluate([*earlier, *_ask(backend, labelled, options, concurrency, messages, beacons=beacons)])
+        if beacons:
+            messages.print(_BEACONS_SENT)
+        _print_versions(evaluation, messages)
+        if out is not None:
+            _write(evaluation, [str(path) for path in datasets], out, messages)
+    raise typer.Exit(_print(evaluation, [str(path) for path in datasets], gates, messages, json=json))
+
+
+def _check_beacons(backend: EvaluatedModel, datasets: Sequence[Path]) -> None:
+    """Refuse `--beacons` if no job would reach a worker."""
+    if backend.is_local:
+        raise CaptureError("--beacons sends the recordings to the workers, so it cannot go with --local or --model")
+    if all(path.is_file() for path in datasets):
+        raise CaptureError("--beacons needs a folder of labelled recordings: a report holds none")
+
+
+def _earlier_scenes(path: Path) -> list[Scene]:
+    """Read the report of an earlier run. A recording or a model given in its place gets advice of its own."""
+    try:
+        return read_report(path)
+    except CaptureError:
+        if path.suffix == ".onnx":
+            raise CaptureError(f"{path}: a model, not a dataset: give it as --model {path}") from None
+        if path.suffix.startswith(".sigmf"):
+            raise CaptureError(f"{path}: a recording, but evaluate reads whole datasets: give its folder") from None
+        raise
+
+
+def _create_output_folder(out: Path | None) -> None:
+    """Check that the report can be written, and replaces no other file, before sending the first job."""
+    if out is None:
+        return
+    try:
+        out.mkdir(parents=True, exist_ok=True)
+        if (report := out / REPORT).is_file() and report.stat().st_size:
+            read_report(report)
+    except OSError as error:
+        raise CaptureError(f"--out {out}: {error.strerror}") from None
+    except CaptureError as error:
+        raise CaptureError(f"--out {out}: choose another folder, because this would overwrite {error}") from None
+
+
+def _ask(  # noqa: PLR0913 - the command's options
+    backend: EvaluatedModel,
+    labelled: list[Labelled],
+    options: JobOptions,
+    concurrency: int,
+    messages: Console,
+    *,
+    beacons: bool,
+) -> list[Scene]:
+    silence_amqp()
+    notes: list[Sequence[str]] = []
+    with progress_bar(messages, "locating", len(labelled)) as advance:
+
+        def done(more: Sequence[str]) -> None:
+            notes.append(more)
+            advance(len(notes))
+
+        async def run() -> list[Scene]:
+            async with backend.open(min(time_limit_s("timeout", options["timeout"]), 10.0)) as client:
+                at_once = 1 if backend.is_local else concurrency
+                return await ask_all(client, labelled, options, concurrency=at_once, done=done, as_beacons=beacons)
+
+        scenes = asyncio.run(run()) if labelled else []
+    _print_some([note for some in notes for note in some], "", messages, "dim")
+    return scenes
+
+
+def _print_versions(evaluation: Evaluation, messages: Console) -> None:
+    """Say so if the figures mix the fixes of several model versions, as they do while a canary serves."""
+    errors_m: dict[str, list[float]] = {}
+    for scene, error_m in zip(evaluation.located, evaluation.scores.error_m, strict=True):
+        model = scene.model
+        name = f"{model.name} version {model.version} ({model.digest[:_DIGEST_SHOWN]}…)"
+        errors_m.setdefault(name, []).append(error_m)
+    if len(errors_m) > 1:
+        messages.print(f"warning: the figures mix the fixes of {len(errors_m)} model versions:", style="yellow")
+        lines = [f"{name}: n={len(own)} median_m={median(own):.1f}" for name, own in errors_m.items()]
+        _print_some(lines, "  ", messages, "yellow")
+
+
+def _write(evaluation: Evaluation, datasets: list[str], out: Path, messages: Console) -> None:
+    write_report(evaluation, datasets, out / REPORT)
+    written = [out / REPORT]
+    try:
+        written += draw_all(evaluation, out)
+    except PlotsUnavailable as error:
+        messages.print(f"heimdall: {error}")
+    messages.print(f"written: {', '.join(map(str, written))}")
+
+
+def _print(
+    evaluation: Evaluation, datasets: Sequence[str], gates: list[Gate], messages: Console, *, json: bool
+) -> ExitCode:
+    without = [f"{scene.name}[{scene.sample}]: {scene.code}: {scene.detail}" for scene in evaluation.failed]
+    _print_some(without, "no fix: ", messages, "red")
+    if json:
+        typer.echo(orjson.dumps(as_document(evaluation, datasets), option=orjson.OPT_SERIALIZE_NUMPY))
+    else:
+        stdout().print(_table(evaluation))
+    held = [gate for gate in gates if gate.fails(evaluation.figures)]
+    for gate in held:
+        messages.print(f"failed: {gate}: {gate.metric} is {evaluation.figures[gate.metric]:.4g}", style="red")
+    if not json:
+        typer.echo(evaluation.line)
+    return ExitCode.FAILED if held or evaluation.failed else ExitCode.DONE
+
+
+def _print_some(lines: Sequence[str], head: str, messages: Console, style: str) -> None:
+    for line in lines[:_SHOWN]:
+        messages.print(f"{head}{for_command(line)}", style=style)
+    if len(lines) > _SHOWN:
+        messages.print(f"{head}… and {len(lines) - _SHOWN} more", style=style)
+
+
+def _table(evaluation: Evaluation) -> Table:
+    table = Table(box=None, padding=(0, 2), header_style="dim", caption=evaluation.intervals, caption_justify="left")
+    table.add_column("figure")
+    for column in ("value", "from", "to"):
+        table.add_column(column, justify="right")
+    for name, estimate in evaluation.estimates.items():
+        digits = 1 if name.endswith("_m") else 3
+        values = (estimate.value, estimate.low, estimate.high)
+        table.add_row(name, *("-" if math.isnan(value) else f"{value:.{digits}f}" for value in values))
+    return table

@@ -1,0 +1,125 @@
+"""Options shared by the commands of `heimdall model`."""
+
+import re
+import sys
+from dataclasses import dataclass
+from enum import Enum, StrEnum
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import orjson
+import typer
+
+from heimdall.inference.model.addresses import ADDRESS_HELP, CONTRACT_HELP
+from heimdall.infra.whole_files import write_whole
+from heimdall_apps.cli.commands.model.inputs import NoSuchModel
+from heimdall_apps.cli.options.parameters import option
+from worker.runtime.child import ChildLimits
+
+_HEAD_BYTES: Final = 1 << 20
+"""As much of a file is read to tell its kind. A contract may begin with a long list of receivers."""
+
+_MEBIBYTE: Final = 1024 * 1024
+
+
+class Alias(StrEnum):
+    """The registry aliases that can be assigned to a model version."""
+
+    PRODUCTION = "production"
+    CANARY = "canary"
+    SHADOW = "shadow"
+    NONE = "none"
+
+
+ModelArgument = Annotated[str, typer.Argument(metavar="MODEL", help=ADDRESS_HELP)]
+Contract = Annotated[Path | None, option("--contract FILE", CONTRACT_HELP)]
+Recordings = Annotated[
+    list[Path],
+    typer.Argument(
+        metavar="RECORDING",
+        help="SigMF recordings, or folders of them, such as the jobs that workers save to HEIMDALL_KEEP_TO.",
+    ),
+]
+MaxBatch = Annotated[int, option("--max-batch N", "Largest batch size to test.", min=1, max=1024)]
+Metrics = Annotated[
+    list[str] | None,
+    option("--metric KEY=VALUE", "Metric to record with the version; repeatable."),
+]
+
+
+@dataclass(frozen=True, slots=True)
+class RunOptions:
+    """Limits of the child process that runs the model."""
+
+    time_limit: Annotated[
+        float, option("--time-limit SECONDS", "CPU time limit for running the model, in seconds.", min=1)
+    ] = 300.0
+    memory_mib: Annotated[int, option("--memory-mib MIB", "Memory limit for running the model, in MiB.", min=256)] = (
+        4096
+    )
+
+    @property
+    def limits(self) -> ChildLimits:
+        """The child process's resource limits, converted to seconds and bytes."""
+        return ChildLimits(self.time_limit, self.memory_mib * _MEBIBYTE)
+
+
+class FileKind(Enum):
+    """What a command writes, and how every such file begins."""
+
+    CONTRACT = rb'(?s)(?:\xef\xbb\xbf)?\s*\{.*"(?:inputs|uncertainty)"\s*:'
+    TRAINING_SET = rb"PK\x03\x04"
+    MODEL = rb"\x08"
+
+    def fits(self, file: Path) -> bool:
+        """Return whether a file is of this kind, or holds nothing that could be lost."""
+        if not (file.is_file() and file.stat().st_size):
+            return True
+        with file.open("rb") as stream:
+            return re.match(self.value, stream.read(_HEAD_BYTES)) is not None
+
+
+def check_output(output: Path, kind: FileKind, *, force: bool) -> None:
+    """Raise `NoSuchModel` if a file cannot be written at this path, or exists and is not to be replaced.
+
+    With `force`, a file of the same kind is replaced.
+
+    Raises:
+        CaptureError: the file is a recording, which not even `force` replaces.
+    """
+    if output.is_dir():
+        raise NoSuchModel(f"{output}: is a folder")
+    if not output.absolute().parent.is_dir():
+        raise NoSuchModel(f"{output}: its folder does not exist")
+    if not output.exists():
+        return
+    from heimdall.inputs.files.overwriting import refuse_overwriting  # noqa: PLC0415 - the file readers import slowly
+
+    refuse_overwriting(output, (), "the output", own_suffix=".npz")
+    if not kind.fits(output):
+        written = kind.name.lower().replace("_", " ")
+        raise NoSuchModel(f"{output}: this would overwrite a file that is no {written}: choose another name")
+    if not force:
+        raise NoSuchModel(f"{output} already exists: give --force to replace it")
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """Where to write a contract."""
+
+    output: Annotated[Path | None, option("-o --output FILE", "The file to write. Default: standard output.")] = None
+    force: Annotated[bool, option("--force", "Replace the output if it exists.")] = False
+
+    def check(self) -> None:
+        """Check that the output path is usable, and that an existing file is overwritten only with --force."""
+        if self.output is not None:
+            check_output(self.output, FileKind.CONTRACT, force=self.force)
+
+    def write(self, contract: dict[str, Any]) -> None:
+        """Write the contract as JSON."""
+        text = orjson.dumps(contract, option=orjson.OPT_INDENT_2 | orjson.OPT_APPEND_NEWLINE)
+        if self.output is None:
+            sys.stdout.buffer.write(text)
+            sys.stdout.buffer.flush()
+        else:
+            write_whole(self.output, text)

@@ -1,0 +1,1 @@
+"""`heimdall publish`: cut recordings into windows, and publish each as a job."""

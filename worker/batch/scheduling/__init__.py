@@ -1,0 +1,1 @@
+"""Decide which waiting jobs form a micro-batch, and when it starts."""

@@ -1,0 +1,1 @@
+"""Follow each receiver's health, and report one that departs from its own past."""

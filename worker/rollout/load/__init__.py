@@ -1,0 +1,1 @@
+"""Download, validate and load a model version."""

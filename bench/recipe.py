@@ -30,10 +30,10 @@ from heimdall.inference.model.session import SessionOptions
 from heimdall.inference.parsing.reading import read_json, read_sigmf
 from heimdall.inference.parsing.recording import JobDataset
 from heimdall.inference.results import LocatedJob, result_members
-from heimdall.inference.runs import Run, StepTimes, samples_of
+from heimdall.inference.runs import Run, StepTimes, items_of
 from heimdall.numerics.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.numerics.geo.geojson import FixIdentity, feature_collections
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.datatypes import decode
 from heimdall.numerics.signal.spectrogram.log_mel import LogMel
 from heimdall.wire.events import COMPLETE
@@ -123,11 +123,9 @@ class Recipe:
             for job, recording in zip(jobs, recordings, strict=True)
         ]
         times = StepTimes()
-        run = Run.allocate(model, [samples_of(spec, times)[0] for spec in specs])
+        run = Run.allocate(model, [items_of(spec, times)[0] for spec in specs])
         run.fill(range(len(jobs)))
-        fixes = read_fixes(
-            model, list(zip(specs, [sample.length for sample in run.samples], run.compute(), strict=True))
-        )
+        fixes = read_fixes(model, list(zip(specs, [item.length for item in run.items], run.compute(), strict=True)))
         located = [LocatedJob(spec, self._model, [fix]) for spec, fix in zip(specs, fixes, strict=True)]
         return [_encode(members, members["timestamp"]) for members in result_members(located, _STALE_MS / 1000)]
 
@@ -228,7 +226,7 @@ class Recipe:
         metadata = self._metadata[index]
         receivers = metadata["global"]["heimdall:receivers"]
         age_ms = (now_ns - parse_datetime_ns(captured)) / _NS_PER_MS if captured else None
-        few = len(receivers) < UNAMBIGUOUS_RECEIVERS <= self.contract.capacity
+        few = len(receivers) < FEWEST_RECEIVERS <= self.contract.capacity
         stale = age_ms is not None and age_ms > _STALE_MS
         flags = {"few_receivers": few, "outside_area": outside, "clipped": self._clipped[index], "stale": stale}
         return {

@@ -1,7 +1,5 @@
 """Locate transmitters in the calling process, without a broker or worker. Recordings may be of any size."""
 
-from __future__ import annotations  # `inspect.signature` must work without the imports that only type checkers see.
-
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
@@ -201,7 +199,7 @@ def locate_all(  # noqa: PLR0913
     min_snr_db: float | None = None,
     progress: Progress | None = None,
     **options: Unpack[JobOptions],
-) -> Transmitters:
+) -> "Transmitters":
     """Locate every transmitter that at least three receivers detect. The list is empty if there is none.
 
     Args:

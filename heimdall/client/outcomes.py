@@ -1,7 +1,5 @@
 """Look up job outcomes (results or errors) in Redis, where workers store them for a limited time."""
 
-from __future__ import annotations  # `inspect.signature` must work without the imports that only type checkers see.
-
 import asyncio
 import re
 import sys

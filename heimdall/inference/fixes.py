@@ -80,7 +80,7 @@ class RawOutput:
 
 
 @record
-class LocatedSample:
+class LocatedItem:
     """The fix for one successfully located recording or batch item.
 
     Attributes:
@@ -94,23 +94,23 @@ class LocatedSample:
     assessment: Assessment
 
 
-def read_fixes(model: Model, samples: Sequence[tuple[JobSpec, int, RawOutput]]) -> list[LocatedSample | JobError]:
+def read_fixes(model: Model, items: Sequence[tuple[JobSpec, int, RawOutput]]) -> list[LocatedItem | JobError]:
     """Convert each item's raw model output to an assessed fix, or to the error that prevents one.
 
     Args:
-        samples: for each item, its job, its number of IQ samples per receiver, and its output.
+        items: for each item, its job, its number of IQ samples per receiver, and its output.
     """
-    if not samples:
+    if not items:
         return []
-    outputs = {name: np.array([output.row[name] for _, _, output in samples]) for name in model.contract.outputs}
-    estimates = model.read(outputs, [output.rows.origin for _, _, output in samples])
+    outputs = {name: np.array([output.row[name] for _, _, output in items]) for name in model.contract.outputs}
+    estimates = model.read(outputs, [output.rows.origin for _, _, output in items])
     assessed = [
-        InferenceFailed(fault) if fault else _assessed(model, *sample, estimate)
-        for sample, estimate, fault in zip(samples, estimates.items, estimates.faults, strict=True)
+        InferenceFailed(fault) if fault else _assessed(model, *item, estimate)
+        for item, estimate, fault in zip(items, estimates.items, estimates.faults, strict=True)
     ]
     valid = [
         (each, job.confidences[0])
-        for each, (job, _, _) in zip(assessed, samples, strict=True)
+        for each, (job, _, _) in zip(assessed, items, strict=True)
         if isinstance(each, Assessment)
     ]
     delivered = widen(valid)
@@ -118,7 +118,7 @@ def read_fixes(model: Model, samples: Sequence[tuple[JobSpec, int, RawOutput]]) 
     placed = zip(delivered, outside, strict=True)
     return [
         _located(output, each, *next(placed)) if isinstance(each, Assessment) else each
-        for each, (_, _, output) in zip(assessed, samples, strict=True)
+        for each, (_, _, output) in zip(assessed, items, strict=True)
     ]
 
 
@@ -129,8 +129,8 @@ def _assessed(model: Model, job: JobSpec, length: int, output: RawOutput, estima
         return error.detach_traceback()
 
 
-def _located(output: RawOutput, assessment: Assessment, estimate: Estimate, is_outside: bool) -> LocatedSample:  # noqa: FBT001
+def _located(output: RawOutput, assessment: Assessment, estimate: Estimate, is_outside: bool) -> LocatedItem:  # noqa: FBT001
     flags = tuple(compress(("few_receivers", "outside_area", "clipped"), (output.rows.few, is_outside, output.clipped)))
     if assessment.warnings:
         flags = tuple(dict.fromkeys((*flags, *flags_of(assessment.warnings))))
-    return LocatedSample(output, estimate, flags, assessment)
+    return LocatedItem(output, estimate, flags, assessment)

@@ -18,7 +18,7 @@ from heimdall.inference.fields.json_fields import (
 )
 from heimdall.inference.fields.local_positions import add_local_positions
 from heimdall.inference.fields.receivers import receiver_json
-from heimdall.inference.fixes import JobIdentity, JobSpec, LocatedSample
+from heimdall.inference.fixes import JobIdentity, JobSpec, LocatedItem
 from heimdall.inference.parsing.records import record
 from heimdall.numerics.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.numerics.geo.geojson import FixIdentity, feature_collections, with_candidates
@@ -48,7 +48,7 @@ class LocatedJob:
 
     spec: JobSpec
     model: Mapping[str, str]
-    samples: Sequence[LocatedSample | JobError]
+    items: Sequence[LocatedItem | JobError]
 
 
 _Drawing = tuple[Members, FixIdentity, float, float, list[ErrorEllipse], int]
@@ -77,13 +77,13 @@ class _Deferred:
                 fix["confidence"] = confidence
 
 
-def fatal_error(samples: Sequence[LocatedSample | JobError], headers: JobHeaders) -> JobError | None:
+def fatal_error(items: Sequence[LocatedItem | JobError], headers: JobHeaders) -> JobError | None:
     """Return the error that fails the whole job, or None.
 
     A job fails if all its items failed, or if any failed and `continue_on_error` is off.
     """
-    errors = [sample for sample in samples if isinstance(sample, JobError)]
-    if errors and (len(errors) == len(samples) or not headers.continue_on_error):
+    errors = [item for item in items if isinstance(item, JobError)]
+    if errors and (len(errors) == len(items) or not headers.continue_on_error):
         return errors[0]
     return None
 
@@ -97,8 +97,8 @@ def result_members(jobs: Sequence[LocatedJob], stale_after_s: float) -> list[Mem
         captured = job.spec.capture_time
         age_ms = (now_ns - parse_datetime_ns(captured)) / _NS_PER_MS if captured else None
         result = _about(job, timestamp, age_ms)
-        answers = [Members() for _ in job.samples] if job.spec.recording.batch else [result]
-        _write_samples(job, answers, deferred, stale=age_ms is not None and age_ms > stale_after_s * 1000)
+        answers = [Members() for _ in job.items] if job.spec.recording.batch else [result]
+        _write_items(job, answers, deferred, stale=age_ms is not None and age_ms > stale_after_s * 1000)
         if job.spec.recording.batch:
             result["predictions"] = answers
         results.append(result)
@@ -125,18 +125,18 @@ def add_timings(members: Members, step_s: Sequence[float], total_s: float) -> No
     members["timings_ms"] = timings
 
 
-def sample_at_fault(job: JobSpec, samples: Sequence[LocatedSample | JobError], error: JobError) -> int | None:
+def item_at_fault(job: JobSpec, items: Sequence[LocatedItem | JobError], error: JobError) -> int | None:
     """Return the index of the batch item that caused `error`, or None if the job is not a batch."""
-    return next((i for i, sample in enumerate(samples) if sample is error), None) if job.recording.batch else None
+    return next((i for i, item in enumerate(items) if item is error), None) if job.recording.batch else None
 
 
-def problem_members(error: JobError, job: JobIdentity, sample: int | None = None) -> Json:
+def problem_members(error: JobError, job: JobIdentity, item: int | None = None) -> Json:
     """Build the problem details document for a job that failed as a whole."""
     problem = error.problem(job.job_id)
     problem |= {"session_id": job.session_id, "publisher": job.publisher, "input_digest": job.input_digest}
     if job.context is not None:
         problem["context"] = job.context
-    return problem if sample is None else problem | {"sample": sample}
+    return problem if item is None else problem | {"sample": item}
 
 
 def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
@@ -159,19 +159,19 @@ def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
     return about
 
 
-def _write_samples(job: LocatedJob, answers: Sequence[Members], deferred: _Deferred, *, stale: bool) -> None:
+def _write_items(job: LocatedJob, answers: Sequence[Members], deferred: _Deferred, *, stale: bool) -> None:
     """Write each item's fix or error into the corresponding dict in `answers`."""
     spec, confidences = job.spec, job.spec.confidences
-    rings = len(job.samples) * len(confidences)
+    rings = len(job.items) * len(confidences)
     every = 1 if rings <= _WHOLE_RINGS else 2 if rings <= 2 * _WHOLE_RINGS else 4
-    for index, (sample, answer) in enumerate(zip(job.samples, answers, strict=True)):
-        if isinstance(sample, JobError):
-            answer.update(cast("Members", sample.problem(spec.job_id)))  # A failed item is a `Problem`.
+    for index, (item, answer) in enumerate(zip(job.items, answers, strict=True)):
+        if isinstance(item, JobError):
+            answer.update(cast("Members", item.problem(spec.job_id)))  # A failed item is a `Problem`.
         else:
-            latitude, longitude, covariance, _ = sample.estimate
+            latitude, longitude, covariance, _ = item.estimate
             axes = principal_axes(covariance)
             ellipses = error_ellipses(axes, confidences)
-            answer.update(cast("Members", _fix(spec, sample, axes, ellipses, stale=stale)))
+            answer.update(cast("Members", _fix(spec, item, axes, ellipses, stale=stale)))
             if answer["confidence"] is None:
                 deferred.unrated.append((answer, axes[:2]))
             if spec.headers.answer == "full":
@@ -182,10 +182,10 @@ def _write_samples(job: LocatedJob, answers: Sequence[Members], deferred: _Defer
 
 
 def _fix(
-    job: JobSpec, sample: LocatedSample, axes: PrincipalAxes, ellipses: Sequence[ErrorEllipse], *, stale: bool
+    job: JobSpec, item: LocatedItem, axes: PrincipalAxes, ellipses: Sequence[ErrorEllipse], *, stale: bool
 ) -> FixMembers:
-    output, flags, assessment = sample.output, sample.flags, sample.assessment
-    latitude, longitude, covariance, confidence = sample.estimate
+    output, flags, assessment = item.output, item.flags, item.assessment
+    latitude, longitude, covariance, confidence = item.estimate
     members: FixMembers = {
         "position": {"latitude": latitude, "longitude": longitude},
         **uncertainty_members(covariance, axes, ellipses),

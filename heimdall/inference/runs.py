@@ -10,7 +10,7 @@ import numpy as np
 
 from heimdall.errors.jobs import JobError
 from heimdall.inference.contract.document import ModelContract
-from heimdall.inference.features.receiver_rows import TOGETHER_IQ, Item, ReceiverRows
+from heimdall.inference.features.receiver_rows import TOGETHER_IQ, AssignedCapture, ReceiverRows
 from heimdall.inference.features.tensors import Tensors
 from heimdall.inference.fixes import JobSpec, RawOutput
 from heimdall.inference.model.model import Model
@@ -47,7 +47,7 @@ class StepTimes:
 
 
 @dataclass(eq=False, slots=True)
-class Sample:
+class Item:
     """One item to locate: a whole recording, or one window of a batch job.
 
     Attributes:
@@ -64,10 +64,10 @@ class Sample:
     iq_count: int
 
 
-def samples_of(job: JobSpec, times: StepTimes) -> list[Sample]:
+def items_of(job: JobSpec, times: StepTimes) -> list[Item]:
     """Return the items to locate in a job, one per window."""
     channels, ranges = job.recording.channels, job.recording.ranges
-    return [Sample(job, times, index, length, length * channels) for index, (_, length) in enumerate(ranges)]
+    return [Item(job, times, index, length, length * channels) for index, (_, length) in enumerate(ranges)]
 
 
 def split(weights: Iterable[int], limit: int) -> Iterator[range]:
@@ -99,15 +99,15 @@ class Run:
     """
 
     model: Model
-    samples: Sequence[Sample]
+    items: Sequence[Item]
     tensors: Tensors
-    decoded: dict[Sample, Decoded] = field(default_factory=dict)
-    errors: dict[Sample, Exception] = field(default_factory=dict)
+    decoded: dict[Item, Decoded] = field(default_factory=dict)
+    errors: dict[Item, Exception] = field(default_factory=dict)
 
     @classmethod
-    def allocate(cls, model: Model, samples: Sequence[Sample]) -> Self:
+    def allocate(cls, model: Model, items: Sequence[Item]) -> Self:
         """Create an inference batch whose input tensors are allocated but not yet filled."""
-        return cls(model, samples, model.plan.allocate(len(samples), samples[0].length))
+        return cls(model, items, model.plan.allocate(len(items), items[0].length))
 
     def fill(self, rows: range) -> None:
         """Decode the items in `rows`, and write their features into the tensors.
@@ -115,11 +115,11 @@ class Run:
         Short items are processed together to amortise numpy's call overhead. Long items are processed one by one, while
         their decoded IQ is still in the CPU cache.
         """
-        for part in split([self.samples[row].iq_count for row in rows], _together_iq(self.model.contract)):
-            items = [(row, self._decode(self.samples[row])) for row in rows[part.start : part.stop]]
-            for layout, alike in groupby(items, key=lambda entry: entry[1] and entry[1].layout):
+        for part in split([self.items[row].iq_count for row in rows], _together_iq(self.model.contract)):
+            captures = [(row, self._decode(self.items[row])) for row in rows[part.start : part.stop]]
+            for layout, alike in groupby(captures, key=lambda entry: entry[1] and entry[1].layout):
                 if layout is not None:
-                    self._fill([(row, item) for row, item in alike if item is not None])
+                    self._fill([(row, assigned) for row, assigned in alike if assigned is not None])
 
     def compute(self) -> list[RawOutput]:
         """Run the ONNX graph on this batch. The features of all its items must already have been computed.
@@ -128,24 +128,24 @@ class Run:
             RuntimeError: the graph failed, or its outputs have wrong shapes.
         """
         computed = self.model.run(self.tensors)
-        self.model.check_shapes(computed, len(self.samples))
+        self.model.check_shapes(computed, len(self.items))
         outputs = computed | {name: self.tensors[name] for name in self.model.plan.measures}
         return [
             RawOutput(rows, {name: values[index] for name, values in outputs.items()}, clipped)
-            for index, (rows, clipped) in enumerate(map(self.decoded.__getitem__, self.samples))
+            for index, (rows, clipped) in enumerate(map(self.decoded.__getitem__, self.items))
         ]
 
     def part(self, rows: Iterable[int]) -> Run:
         """Return an inference batch with only the given rows, whose features must already have been computed."""
         kept = list(rows)
-        if len(kept) == len(self.samples):
+        if len(kept) == len(self.items):
             return self
         tensors = {name: tensor[kept] for name, tensor in self.tensors.items()}
-        return Run(self.model, [self.samples[row] for row in kept], tensors, self.decoded)
+        return Run(self.model, [self.items[row] for row in kept], tensors, self.decoded)
 
     def without_errors(self) -> Run:
         """Return an inference batch with only the items whose features were computed successfully."""
-        return self.part(row for row, sample in enumerate(self.samples) if sample in self.decoded)
+        return self.part(row for row, item in enumerate(self.items) if item in self.decoded)
 
     @classmethod
     def combined(cls, runs: Sequence[Self]) -> Self:
@@ -153,54 +153,54 @@ class Run:
 
         To save memory, the tensors of the original batches become views of the combined tensors.
         """
-        samples: list[Sample] = []
-        decoded: dict[Sample, Decoded] = {}
+        items: list[Item] = []
+        decoded: dict[Item, Decoded] = {}
         tensors = {name: np.concatenate([run.tensors[name] for run in runs]) for name in runs[0].tensors}
         for run in runs:
-            rows = slice(len(samples), len(samples) + len(run.samples))
+            rows = slice(len(items), len(items) + len(run.items))
             run.tensors = {name: tensor[rows] for name, tensor in tensors.items()}
-            samples += run.samples
+            items += run.items
             decoded |= run.decoded
-        return cls(runs[0].model, samples, tensors, decoded)
+        return cls(runs[0].model, items, tensors, decoded)
 
-    def _decode(self, sample: Sample) -> Item | None:
+    def _decode(self, item: Item) -> AssignedCapture | None:
         started = time.perf_counter()
         try:
-            item = self.model.item(sample.job.recording, sample.index)
+            assigned = self.model.item(item.job.recording, item.index)
         except Exception as error:
-            self._fail(sample, error)
+            self._fail(item, error)
             return None
-        sample.times.decode += time.perf_counter() - started
-        return item
+        item.times.decode += time.perf_counter() - started
+        return assigned
 
-    def _fill(self, items: Sequence[tuple[int, Item]]) -> None:
+    def _fill(self, captures: Sequence[tuple[int, AssignedCapture]]) -> None:
         """Compute the features of several batch items, and write them to adjacent rows of the input tensors.
 
         The items must have the same sample shape and the same assignment of receivers to rows.
         """
         started = time.perf_counter()
         try:
-            self.model.plan.fill(self.tensors, items[0][0], *[item for _, item in items])
-            items = [(row, self._without_outlier(row, item)) for row, item in items]
+            self.model.plan.fill(self.tensors, captures[0][0], *[assigned for _, assigned in captures])
+            captures = [(row, self._without_outlier(row, assigned)) for row, assigned in captures]
         except Exception as error:
-            if len(items) == 1:
-                self._fail(self.samples[items[0][0]], error)
+            if len(captures) == 1:
+                self._fail(self.items[captures[0][0]], error)
             else:  # Find the item at fault.
-                for entry in items:
+                for entry in captures:
                     self._fill([entry])
             return
-        took = (time.perf_counter() - started) / len(items)
-        for row, item in items:
-            sample = self.samples[row]
-            sample.times.features += took
-            self.decoded[sample] = item.rows, item.capture.clipped
+        took = (time.perf_counter() - started) / len(captures)
+        for row, assigned in captures:
+            item = self.items[row]
+            item.times.features += took
+            self.decoded[item] = assigned.rows, assigned.capture.clipped
 
-    def _without_outlier(self, row: int, item: Item) -> Item:
+    def _without_outlier(self, row: int, assigned: AssignedCapture) -> AssignedCapture:
         """Fill the row again if one receiver alone puts the item far outside the training data."""
-        if (mended := self.model.plan.without_outlier(self.tensors, row, item)) is None:
-            return item
+        if (mended := self.model.plan.without_outlier(self.tensors, row, assigned)) is None:
+            return assigned
         self.model.plan.fill(self.tensors, row, mended)
         return mended
 
-    def _fail(self, sample: Sample, error: Exception) -> None:
-        self.errors[sample] = error.detach_traceback() if isinstance(error, JobError) else error
+    def _fail(self, item: Item, error: Exception) -> None:
+        self.errors[item] = error.detach_traceback() if isinstance(error, JobError) else error

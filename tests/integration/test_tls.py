@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from asyncio.constants import SSL_SHUTDOWN_TIMEOUT
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -151,6 +152,9 @@ async def test_tls_connection_to_a_hung_redis_can_be_closed(secured: Secured) ->
     await store.commands.execute("PING")
     secured.store.pause()
     try:
-        await store.close()
+        closed, _ = await asyncio.wait({asyncio.create_task(store.close())}, timeout=SSL_SHUTDOWN_TIMEOUT / 2)
     finally:
         secured.store.resume()
+    assert closed, "it waits until asyncio gives up on the TLS shutdown"
+    assert await store.commands.execute("PING")
+    await store.close()

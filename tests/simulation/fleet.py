@@ -120,15 +120,15 @@ class _World:
         def job_s(job):
             return mix.job_s * self._broker.jobs[int(job.job_id)].cost
 
-        def slow_decode(run, sample):
+        def slow_decode(run, item):
             began = self._loop.time()
             if mix.features_share:
-                spend(self._worker_of[id(run.model)], mix.features_share * job_s(sample.job))
-            sample.times.decode += self._loop.time() - began
-            return decode(run, sample)
+                spend(self._worker_of[id(run.model)], mix.features_share * job_s(item.job))
+            item.times.decode += self._loop.time() - began
+            return decode(run, item)
 
         def slow_compute(run):
-            worker, jobs_s = self._worker_of[id(run.model)], sum(job_s(sample.job) for sample in run.samples)
+            worker, jobs_s = self._worker_of[id(run.model)], sum(job_s(item.job) for item in run.items)
             stall_s = worker.stalls_s.pop() if worker.stalls_s else 0.0
             spend(worker, stall_s + mix.fixed_s + (1 - mix.features_share) * jobs_s)
             return compute(run)

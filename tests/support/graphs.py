@@ -20,7 +20,7 @@ import onnx
 from onnx import TensorProto, helper, numpy_helper
 
 from heimdall.inference.contract.document import METADATA_KEY, ModelContract
-from heimdall.inference.features.receiver_rows import Item, ReceiverRows
+from heimdall.inference.features.receiver_rows import AssignedCapture, ReceiverRows
 from heimdall.inference.features.tensors import FeaturePlan
 from tests.support import models
 from worker.rollout.load.loading import LoadOptions, load_version
@@ -224,7 +224,7 @@ def iq_golden(document: dict[str, Any], shape: Shape = LINEAR) -> dict[str, Any]
     tensors = plan.allocate(1, iq.shape[1])
     assigned = ReceiverRows((*range(channels), *[-1] * (RECEIVERS - channels)), (), None)
     capture = _Capture(iq)
-    plan.fill(tensors, 0, Item(capture, assigned))  # type: ignore[arg-type]
+    plan.fill(tensors, 0, AssignedCapture(capture, assigned))  # type: ignore[arg-type]
     mean = float(tensors[shape.mel].astype(np.float64).mean())
     return {
         "sigmf": metadata(channels),

@@ -24,9 +24,9 @@ def admitted(version, *messages, caching=False):
 def filled_runs(jobs, max_batch_size=8):
     """Group validated jobs into inference runs, and compute the model's input features for each run."""
     groups = plan([job for job in jobs if isinstance(job, AdmittedJob)], (), ComputeLimits(max_batch_size))
-    runs = [Run.allocate(planned.version.model, planned.samples) for group in groups for planned in group.runs]
+    runs = [Run.allocate(planned.version.model, planned.items) for group in groups for planned in group.runs]
     for run in runs:
-        run.fill(range(len(run.samples)))
+        run.fill(range(len(run.items)))
     return runs
 
 
@@ -37,7 +37,7 @@ def computed(jobs):
         outputs |= run.errors
         if run.decoded:
             valid = run.without_errors()
-            outputs.update(zip(valid.samples, valid.compute(), strict=True))
+            outputs.update(zip(valid.items, valid.compute(), strict=True))
     return read_outputs([job for job in jobs if isinstance(job, AdmittedJob)], outputs)
 
 

@@ -11,12 +11,12 @@ import structlog
 from blake3 import blake3
 
 from heimdall.errors.jobs import InternalError, JobError, TooLarge
-from heimdall.inference.fixes import JobIdentity, JobSpec, LocatedSample
+from heimdall.inference.fixes import JobIdentity, JobSpec, LocatedItem
 from heimdall.inference.parsing.digests import digest_with, input_digest
 from heimdall.inference.parsing.reading import read_json, read_sigmf
 from heimdall.inference.parsing.recording import JobDataset
 from heimdall.inference.parsing.records import record
-from heimdall.inference.runs import Sample, StepTimes, samples_of
+from heimdall.inference.runs import Item, StepTimes, items_of
 from heimdall.wire.claim import claimed_digest
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.batch.further_faults import with_further_faults
@@ -34,7 +34,7 @@ class VersionResults:
     """A version's result for each item of a job that was then handed over to another version."""
 
     version: ModelVersion
-    results: Sequence[LocatedSample | JobError]
+    results: Sequence[LocatedItem | JobError]
 
 
 @record
@@ -49,7 +49,7 @@ class AdmittedJob:
     delivery: Delivery
     spec: JobSpec
     version: ModelVersion
-    samples: Sequence[Sample]
+    items: Sequence[Item]
     times: StepTimes
     body_digest: bytes
     front_keys: Sequence[bytes]
@@ -67,7 +67,7 @@ class RefusedJob:
 
     Attributes:
         version: the model version that rejected the job, or None if the job failed before one was chosen.
-        parsed: the parsed job without its samples, kept so that another version can try it.
+        parsed: the parsed job without its items, kept so that another version can try it.
     """
 
     delivery: Delivery
@@ -115,12 +115,12 @@ def readmit(job: AdmittedJob, version: ModelVersion, rules: AdmissionRules) -> A
 
 
 def hand_over(
-    job: AdmittedJob, results: Sequence[LocatedSample | JobError], successor: ModelVersion, rules: AdmissionRules
+    job: AdmittedJob, results: Sequence[LocatedItem | JobError], successor: ModelVersion, rules: AdmissionRules
 ) -> AdmittedJob | RefusedJob:
     """Reassign a job to another version, keeping the first version's results with the job."""
     readmitted, attempt = readmit(job, successor, rules), VersionResults(job.version, results)
     if isinstance(readmitted, RefusedJob):
-        parsed = replace(job, version=successor, samples=(), front_keys=(), first_attempt=attempt)
+        parsed = replace(job, version=successor, items=(), front_keys=(), first_attempt=attempt)
         return replace(readmitted, parsed=parsed)
     return replace(readmitted, first_attempt=attempt)
 
@@ -198,7 +198,7 @@ def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
     except Exception as error:
         parsed = AdmittedJob(delivery, spec, version, (), times, body_digest, ())
         return RefusedJob(delivery, spec.identity, version, job_error(error, delivery), parsed)
-    return AdmittedJob(delivery, spec, version, samples_of(spec, times), times, body_digest, keys)
+    return AdmittedJob(delivery, spec, version, items_of(spec, times), times, body_digest, keys)
 
 
 def _raise_absent(fetched: Fetched) -> None:

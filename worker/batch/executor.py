@@ -12,8 +12,8 @@ from functools import partial
 from heimdall.errors.jobs import InferenceFailed
 from heimdall.inference.features.receiver_rows import ReceiverRows
 from heimdall.inference.features.tensors import row_digest
-from heimdall.inference.fixes import LocatedSample, RawOutput
-from heimdall.inference.runs import Run, Sample
+from heimdall.inference.fixes import LocatedItem, RawOutput
+from heimdall.inference.runs import Item, Run
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
 from worker.batch.plan import PlannedRun
@@ -30,13 +30,13 @@ class BatchOutputs:
     """The raw model outputs collected so far for a micro-batch, from the cache or from inference.
 
     Attributes:
-        samples: the raw output or the error of each sample.
-        row_keys: the cache key of the output, for each sample that uses the cache.
+        by_item: the raw output or the error of each item.
+        row_keys: the cache key of the output, for each item that uses the cache.
         on_run: called after each ONNX run. Of merged runs, only the first is reported, with the cost of all.
     """
 
-    samples: dict[Sample, RawOutput | Exception] = field(default_factory=dict)
-    row_keys: dict[Sample, bytes] = field(default_factory=dict)
+    by_item: dict[Item, RawOutput | Exception] = field(default_factory=dict)
+    row_keys: dict[Item, bytes] = field(default_factory=dict)
     on_run: Callable[[ModelVersion, RunCost], None] = lambda _version, _cost: None
 
 
@@ -98,14 +98,14 @@ class Executor:
         fronts = await self._cache.fronts(keys)
         rows = await self._cache.rows([entry.row_key for entry in fronts.values()])
         for job in jobs:
-            for sample, key in zip(job.samples, job.front_keys, strict=False):
+            for item, key in zip(job.items, job.front_keys, strict=False):
                 entry = fronts.get(key)
                 row = rows.get(entry.row_key) if entry else None
                 self._metrics.cache.labels("front", "hit" if row else "miss").inc()
                 if entry is not None and row is not None:
                     assigned = ReceiverRows.from_json(entry.assignment)
-                    outputs.samples[sample] = RawOutput(assigned, row, entry.clipped, cache_hit=True)
-                    outputs.row_keys[sample] = entry.row_key
+                    outputs.by_item[item] = RawOutput(assigned, row, entry.clipped, cache_hit=True)
+                    outputs.row_keys[item] = entry.row_key
 
     async def fill(self, runs: Sequence[PlannedRun], outputs: BatchOutputs) -> list[FilledRun]:
         """Compute the model's input features for the planned inference runs.
@@ -117,14 +117,14 @@ class Executor:
         filled = []
         for planned in runs:
             with tracing.stage("features"):
-                run = Run.allocate(planned.version.model, planned.samples)
-                sizes = [sample.iq_count for sample in run.samples]
-                # Times of arrival are measured fastest for many samples at once, which is too long for the event loop.
+                run = Run.allocate(planned.version.model, planned.items)
+                sizes = [item.iq_count for item in run.items]
+                # Times of arrival are measured fastest for many items at once, which is too long for the event loop.
                 together = sum(sizes) > SMALL_IQ and run.model.contract.needs_arrivals
                 fill = partial(self._fill, planned, run, outputs)
                 await self._features.run_each(fill, sizes, 0 if together else SMALL_IQ)
             self.progress_at = time.monotonic()
-            outputs.samples.update(run.errors)
+            outputs.by_item.update(run.errors)
             if run.decoded:
                 filled.append(FilledRun(planned, run.without_errors()))
         self._metrics.up_preprocessing.observe(1000 * (time.perf_counter() - started))
@@ -147,11 +147,9 @@ class Executor:
             return
         fronts, rows = {}, {}
         for computed in jobs:
-            for sample, key, result in zip(
-                computed.job.samples, computed.job.front_keys, computed.results, strict=False
-            ):
-                if isinstance(result, LocatedSample):
-                    output, output_key = result.output, outputs.row_keys[sample]
+            for item, key, result in zip(computed.job.items, computed.job.front_keys, computed.results, strict=False):
+                if isinstance(result, LocatedItem):
+                    output, output_key = result.output, outputs.row_keys[item]
                     fronts[key] = FrontEntry(output_key, output.clipped, output.rows.to_json())
                     if not output.cache_hit:
                         rows[output_key] = dict(output.row)
@@ -160,24 +158,24 @@ class Executor:
     def count_hits(self, jobs: Sequence[AdmittedJob], outputs: BatchOutputs) -> None:
         """Record the cache hits and misses of these jobs in the metrics."""
         if self._cache is not None:
-            sample_outputs = [outputs.samples[sample] for job in jobs for sample in job.samples]
-            hits = sum(isinstance(output, RawOutput) and output.cache_hit for output in sample_outputs)
-            self._metrics.cache_result(hits, len(sample_outputs) - hits)
+            item_outputs = [outputs.by_item[item] for job in jobs for item in job.items]
+            hits = sum(isinstance(output, RawOutput) and output.cache_hit for output in item_outputs)
+            self._metrics.cache_result(hits, len(item_outputs) - hits)
 
     def _fill(self, planned: PlannedRun, run: Run, outputs: BatchOutputs, rows: range) -> None:
         run.fill(rows)
         if self._cache is None:
             return
         for row in rows:
-            sample = run.samples[row]
-            if sample.job.cache_enabled and sample in run.decoded:
-                digest = row_digest(run.tensors, row, run.decoded[sample][0])
-                outputs.row_keys[sample] = row_key(planned.version.cache_scope, digest)
+            item = run.items[row]
+            if item.job.cache_enabled and item in run.decoded:
+                digest = row_digest(run.tensors, row, run.decoded[item][0])
+                outputs.row_keys[item] = row_key(planned.version.cache_scope, digest)
 
     async def _infer(self, filled: FilledRun, outputs: BatchOutputs, runner: Runner) -> None:
         if self._cache is not None and not filled.quick:  # A quick run takes less time than the lookup.
             filled = await self._recall_rows(self._cache, filled, outputs)
-        if not filled.run.samples:
+        if not filled.run.items:
             return
         started = time.perf_counter()
         self._waiting[filled] = True
@@ -186,39 +184,39 @@ class Executor:
         finally:
             self._waiting.pop(filled, None)
         elapsed_s = time.perf_counter() - started
-        for times in {sample.times for sample in filled.run.samples}:
+        for times in {item.times for item in filled.run.items}:
             times.inference += elapsed_s
 
     async def _recall_rows(self, cache: OutputCache, filled: FilledRun, outputs: BatchOutputs) -> FilledRun:
         """Look up model outputs in the cache by feature digest. Return an inference run for the cache misses."""
         run = filled.run
-        keys = {sample: outputs.row_keys[sample] for sample in run.samples if sample in outputs.row_keys}
+        keys = {item: outputs.row_keys[item] for item in run.items if item in outputs.row_keys}
         rows = await cache.rows(list(keys.values()))
-        for sample, key in keys.items():
+        for item, key in keys.items():
             self._metrics.cache.labels("row", "hit" if key in rows else "miss").inc()
             if key in rows:
-                assigned, clipped = run.decoded[sample]
-                outputs.samples[sample] = RawOutput(assigned, rows[key], clipped, cache_hit=True)
-        return filled.part(row for row, sample in enumerate(run.samples) if sample not in outputs.samples)
+                assigned, clipped = run.decoded[item]
+                outputs.by_item[item] = RawOutput(assigned, rows[key], clipped, cache_hit=True)
+        return filled.part(row for row, item in enumerate(run.items) if item not in outputs.by_item)
 
     async def _infer_or_bisect(self, filled: FilledRun, outputs: BatchOutputs, runner: Runner) -> None:
         """Run the model on a batch. If it fails, retry each half recursively to isolate the faulty batch item."""
-        samples = filled.run.samples
+        items = filled.run.items
         try:
             with tracing.stage("inference"):
                 await runner.run(partial(self._compute_merged, filled), small=filled.quick)
         except InferenceFailed as error:  # The runner has timed out, so halves would only wait again.
-            outputs.samples.update(dict.fromkeys(samples, error))
+            outputs.by_item.update(dict.fromkeys(items, error))
         except RuntimeError as error:
-            if len(samples) == 1:
-                outputs.samples[samples[0]] = InferenceFailed(str(error))
+            if len(items) == 1:
+                outputs.by_item[items[0]] = InferenceFailed(str(error))
                 return
             self._metrics.splits.inc()
-            middle = len(samples) // 2
+            middle = len(items) // 2
             await self._infer_or_bisect(filled.part(range(middle)), outputs, runner)
-            await self._infer_or_bisect(filled.part(range(middle, len(samples))), outputs, runner)
+            await self._infer_or_bisect(filled.part(range(middle, len(items))), outputs, runner)
         else:
-            outputs.samples.update(zip(samples, filled.outputs, strict=True))
+            outputs.by_item.update(zip(items, filled.outputs, strict=True))
             if filled.cost is not None:
                 outputs.on_run(filled.planned.version, filled.cost)
 
@@ -241,10 +239,10 @@ class Executor:
     def _pop_mergeable(self, filled: FilledRun) -> list[FilledRun]:
         """Dequeue and return the waiting inference runs that can share one model call with the run `filled`."""
         planned = filled.planned
-        size = len(filled.run.samples)
+        size = len(filled.run.items)
         others = []
         for other in self._waiting.copy():
-            merged_size = size + len(other.run.samples)
+            merged_size = size + len(other.run.items)
             compatible = other.planned.version is planned.version and other.planned.shape == planned.shape
             if not compatible or merged_size > min(planned.capacity, other.planned.capacity):
                 continue
@@ -255,17 +253,17 @@ class Executor:
 
     def _compute(self, members: Sequence[FilledRun]) -> None:
         run = members[0].run if len(members) == 1 else Run.combined([member.run for member in members])
-        self._metrics.run_size.observe(len(run.samples))
+        self._metrics.run_size.observe(len(run.items))
         self._metrics.runs.labels(members[0].planned.version.label).inc()
         started = time.perf_counter()
         outputs = run.compute()
         self.progress_at = time.monotonic()
         inference_s = time.perf_counter() - started
         self._metrics.up_onnx.observe(1000 * inference_s)
-        jobs = {sample.times for sample in run.samples}
+        jobs = {item.times for item in run.items}
         features_s = sum([times.decode + times.features for times in jobs])
         least_each_s = features_s / len(jobs) + members[0].planned.warm_up_each_s
         members[0].cost = RunCost(len(jobs), features_s + inference_s, least_each_s)
         for member in members:
-            count = len(member.run.samples)
+            count = len(member.run.items)
             member.outputs, outputs = outputs[:count], outputs[count:]

@@ -23,7 +23,7 @@ from heimdall.wire.problems import Disposition, ErrorCode, ProblemError, error_r
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.protocol.publishing import Publication
 from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY, TOO_LARGE_ROUTING_KEY
-from worker.batch.answers import Answer, Outcome, error_answer
+from worker.batch.answers import Answer, EncodedOutcome, error_answer
 from worker.jobs.delivery import Delivery
 from worker.jobs.reply_to import reply_publication
 
@@ -97,7 +97,7 @@ def event_publications(answer: Answer) -> list[Publication]:
     ]
 
 
-def event_bodies(outcome: Outcome) -> Iterator[tuple[str, bytes]]:
+def event_bodies(outcome: EncodedOutcome) -> Iterator[tuple[str, bytes]]:
     """Yield an event's routing key and body for each batch item in a job's result or error."""
     timestamp = format_datetime_ns(time.time_ns())
     if outcome.batch:

@@ -25,7 +25,6 @@ import structlog
 
 from heimdall.errors.jobs import CrashesWorker, JobError
 from heimdall.infra.tasks import first_of
-from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, job_error, refuse
 from worker.batch.answers import (
     Answer,
@@ -44,7 +43,7 @@ from worker.batch.scheduling.batcher import ProgressTimes
 from worker.batch.scheduling.cost_model import RunCost
 from worker.batch.scheduling.lanes import Batch
 from worker.batch.settle import Settler
-from worker.batch.threads import SMALL_BYTES, SMALL_SAMPLES, LowPriority, Runner, Stage, all_of
+from worker.batch.threads import SMALL_BYTES, SMALL_ITEMS, LowPriority, Runner, Stage, all_of
 from worker.jobs.delivery import Delivery
 from worker.jobs.memory_budget import MemoryBudget
 from worker.rollout.plan import Rollout
@@ -66,8 +65,6 @@ _LARGE_AT_ONCE: Final = 2
 
 With two, one run can compute its features while the model processes the other.
 """
-_JSON_COST: Final = 4
-"""Weight of a byte of JSON. The event loop then parses up to 256 KiB at a time, which takes about 3 ms."""
 
 
 class _Threads:
@@ -238,7 +235,7 @@ class Pipeline:
         if canary := context.canary:
             of_canary = [job for job in jobs if job.version is canary.version]
             jobs = [job for job in jobs if job.version is not canary.version]
-        cached = context.outputs.samples
+        cached = context.outputs.by_item
         planned = _Plan(plan(jobs, cached, self._limits), plan(of_canary, cached, self._limits))
         self._report_jobs_left(context.batch, planned)
         self._time_runs(context, planned)
@@ -313,13 +310,13 @@ class Pipeline:
             context.parsing_s += (time.perf_counter() - began) / len(deliveries)
 
         with tracing.stage("read"):
-            await context.threads.features.run_each(parse, list(map(_parsing_size, deliveries)), SMALL_BYTES)
+            await context.threads.features.run_each(parse, [each.weight_bytes for each in deliveries], SMALL_BYTES)
         return parsed
 
     async def _run_model(self, context: _Context, group: JobGroup) -> list[ComputedJob]:
         """Compute a group's features, run ONNX on them, and read the fixes from the outputs."""
         executor, outputs = context.threads.executor, context.outputs
-        outputs.samples.update(group.oversized)
+        outputs.by_item.update(group.oversized)
         if group.large:
             await self._run_large(context, group)
         elif group.runs:
@@ -329,13 +326,13 @@ class Pipeline:
                 await executor.infer(filled, outputs, context.runners)
                 del filled  # Frees the tensors with their reservation.
         executor.count_hits(group.jobs, outputs)
-        read = partial(read_outputs, group.jobs, outputs.samples)
+        read = partial(read_outputs, group.jobs, outputs.by_item)
         return await self._geometry_runner(context, group).run(read, small=True)
 
     async def _compute_handed_over(self, context: _Context, jobs: Sequence[AdmittedJob]) -> list[ComputedJob]:
         """Compute jobs that the canary has handed over to production, and that the batch's plan therefore lacks."""
         await context.threads.executor.recall(jobs, context.outputs)
-        groups = plan(jobs, context.outputs.samples, self._limits)
+        groups = plan(jobs, context.outputs.by_item, self._limits)
         computed = {id(done.job): done for group in groups for done in await self._run_model(context, group)}
         return [computed[id(job)] for job in jobs]
 
@@ -411,7 +408,7 @@ class Pipeline:
                 await executor.infer(await executor.fill([run], context.outputs), context.outputs, context.runners)
 
     def _geometry_runner(self, context: _Context, group: JobGroup) -> Runner:
-        is_small = sum([len(job.samples) for job in group.jobs]) <= SMALL_SAMPLES
+        is_small = sum([len(job.items) for job in group.jobs]) <= SMALL_ITEMS
         return context.threads.geometry if is_small else self._large_geometry
 
     # Attempts and faults
@@ -483,13 +480,3 @@ class Pipeline:
 def _timed_jobs(group: JobGroup) -> int:
     """Return the number of jobs for which the scheduler must allow time. Cached ones need none; large ones give way."""
     return len(group.jobs) if group.runs and not group.large else 0
-
-
-def _parsing_size(delivery: Delivery) -> int:
-    """Return the size in bytes used to decide whether a job is parsed on the event loop or in a thread.
-
-    Compressed bodies always count as large, because their real size is not known yet.
-    """
-    if delivery.compressed:
-        return SMALL_BYTES + 1
-    return len(delivery.dataset) * (_JSON_COST if delivery.content_type == JSON_CONTENT_TYPE else 1)

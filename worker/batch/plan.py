@@ -11,7 +11,7 @@ from typing import Final
 
 from heimdall.errors.jobs import TooLarge
 from heimdall.inference.parsing.records import record
-from heimdall.inference.runs import Sample, split
+from heimdall.inference.runs import Item, split
 from worker.batch.admission import AdmittedJob
 from worker.rollout.versions import ModelVersion
 
@@ -87,13 +87,13 @@ class BatchPolicy:
         deferred: list[Waiting] = []
         batch_bytes = 0
         while waiting and len(batch) < (most or self.max_batch_size):
-            item = waiting.popleft()
-            size = size_of(item)
+            job = waiting.popleft()
+            size = size_of(job)
             if not batch or size * self.max_batch_size <= self.max_bytes or batch_bytes + size <= self.max_bytes:
-                batch.append(item)
+                batch.append(job)
                 batch_bytes += size
             else:
-                deferred.append(item)
+                deferred.append(job)
         waiting.extendleft(reversed(deferred))
         return batch
 
@@ -103,9 +103,9 @@ class ComputeLimits:
     """Limits on concurrent computation.
 
     Attributes:
-        max_batch_size: maximum number of samples in one run.
+        max_batch_size: maximum number of items in one run.
         memory_bytes: memory for computation, without message bodies.
-        max_overlap: maximum ratio of the total length of a job's samples to the length of its dataset.
+        max_overlap: maximum ratio of the total length of a job's items to the length of its dataset.
         canary_timeout_s: how long a run of the canary may take, unless production is slow too.
     """
 
@@ -120,12 +120,12 @@ class PlannedRun:
     """A group of batch items that will go through the ONNX model in a single call.
 
     Attributes:
-        shape: shape of the features. Runs with the same version and shape can be merged, up to `capacity` samples.
+        shape: shape of the features. Runs with the same version and shape can be merged, up to `capacity` items.
     """
 
     version: ModelVersion
     shape: tuple[int, ...]
-    samples: Sequence[Sample]
+    items: Sequence[Item]
     capacity: int
     memory_bytes: int
 
@@ -140,17 +140,17 @@ class JobGroup:
     """Jobs that are computed and answered together.
 
     Attributes:
-        oversized: the errors of the samples that exceed the whole memory budget. These samples are in no run.
+        oversized: the errors of the items that exceed the whole memory budget. These items are in no run.
         large: whether the work exceeds one time slice. Each run is then scheduled separately.
     """
 
     jobs: Sequence[AdmittedJob]
     runs: Sequence[PlannedRun]
-    oversized: dict[Sample, TooLarge]
+    oversized: dict[Item, TooLarge]
     large: bool
 
 
-def plan(jobs: Iterable[AdmittedJob], cached: Container[Sample], limits: ComputeLimits) -> list[JobGroup]:
+def plan(jobs: Iterable[AdmittedJob], cached: Container[Item], limits: ComputeLimits) -> list[JobGroup]:
     """Split jobs into groups, and plan the ONNX inference runs for the batch items that are not cached.
 
     Large jobs get groups of their own, so that small jobs do not wait for them.
@@ -158,44 +158,44 @@ def plan(jobs: Iterable[AdmittedJob], cached: Container[Sample], limits: Compute
     return [_plan_group(grouped_jobs, cached, limits) for grouped_jobs in _pack_jobs(jobs, limits.max_batch_size)]
 
 
-def _pack_jobs(jobs: Iterable[AdmittedJob], max_samples: int) -> Iterator[list[AdmittedJob]]:
-    """Group jobs so that each group has at most `max_samples` batch items and `TIME_SLICE_IQ` IQ values.
+def _pack_jobs(jobs: Iterable[AdmittedJob], max_items: int) -> Iterator[list[AdmittedJob]]:
+    """Group jobs so that each group has at most `max_items` batch items and `TIME_SLICE_IQ` IQ values.
 
     A job that exceeds either limit forms a group by itself.
     """
     group: list[AdmittedJob] = []
-    samples = iq = 0
+    items = iq = 0
     for job in jobs:
-        job_iq = sum(map(_IQ_COUNT, job.samples))
-        if group and (samples + len(job.samples) > max_samples or iq + job_iq > TIME_SLICE_IQ):
+        job_iq = sum(map(_IQ_COUNT, job.items))
+        if group and (items + len(job.items) > max_items or iq + job_iq > TIME_SLICE_IQ):
             yield group
-            group, samples, iq = [], 0, 0
+            group, items, iq = [], 0, 0
         group.append(job)
-        samples, iq = samples + len(job.samples), iq + job_iq
+        items, iq = items + len(job.items), iq + job_iq
     if group:
         yield group
 
 
-def _plan_group(jobs: Sequence[AdmittedJob], cached: Container[Sample], limits: ComputeLimits) -> JobGroup:
-    samples_by_kind: dict[RunKind, list[Sample]] = {}
+def _plan_group(jobs: Sequence[AdmittedJob], cached: Container[Item], limits: ComputeLimits) -> JobGroup:
+    items_by_kind: dict[RunKind, list[Item]] = {}
     oversized = {}
     count = iq = 0
     for job in jobs:
         features = job.version.model.plan
-        for sample in job.samples:
-            if sample in cached:
+        for item in job.items:
+            if item in cached:
                 continue
-            needed_bytes = _DECODED_BYTES * sample.iq_count + _TENSOR_COPIES * features.item_bytes(sample.length)
+            needed_bytes = _DECODED_BYTES * item.iq_count + _TENSOR_COPIES * features.item_bytes(item.length)
             if needed_bytes > limits.memory_bytes:
-                oversized[sample] = TooLarge(
+                oversized[item] = TooLarge(
                     f"locating this recording needs {needed_bytes} bytes of memory, but this worker has only "
                     f"{limits.memory_bytes} for computation (a part of HEIMDALL_MEMORY_BUDGET_BYTES): send a shorter "
                     "recording"
                 )
                 continue
-            samples_by_kind.setdefault((job.version, features.shape_key(sample.length)), []).append(sample)
-            count, iq = count + 1, iq + sample.iq_count
-    runs = [run for kind, samples in samples_by_kind.items() for run in _plan_runs(kind, samples, limits)]
+            items_by_kind.setdefault((job.version, features.shape_key(item.length)), []).append(item)
+            count, iq = count + 1, iq + item.iq_count
+    runs = [run for kind, items in items_by_kind.items() for run in _plan_runs(kind, items, limits)]
     large = (
         count > limits.max_batch_size
         or iq > TIME_SLICE_IQ
@@ -204,19 +204,19 @@ def _plan_group(jobs: Sequence[AdmittedJob], cached: Container[Sample], limits: 
     return JobGroup(jobs, runs, oversized, large)
 
 
-def _plan_runs(kind: RunKind, samples: Sequence[Sample], limits: ComputeLimits) -> Iterator[PlannedRun]:
+def _plan_runs(kind: RunKind, items: Sequence[Item], limits: ComputeLimits) -> Iterator[PlannedRun]:
     """Split batch items that have the same model version and feature shape into inference runs.
 
     The size of a run is limited by `TIME_SLICE_IQ`, so that other jobs do not wait long, and by the memory that must
     remain for concurrent runs.
     """
     version, shape = kind
-    iq_counts = list(map(_IQ_COUNT, samples))
+    iq_counts = list(map(_IQ_COUNT, items))
     decoding_bytes = _DECODED_BYTES * max(iq_counts)
-    tensor_bytes = _TENSOR_COPIES * version.model.plan.item_bytes(samples[0].length)
+    tensor_bytes = _TENSOR_COPIES * version.model.plan.item_bytes(items[0].length)
     fitting = (limits.memory_bytes // _RUNS_AT_ONCE - decoding_bytes) // max(1, tensor_bytes)
     capacity = max(1, min(version.model.contract.limited(limits.max_batch_size), fitting))
     for time_slice in split(iq_counts, TIME_SLICE_IQ):
         for start in time_slice[::capacity]:
-            run_samples = samples[start : min(start + capacity, time_slice.stop)]
-            yield PlannedRun(version, shape, run_samples, capacity, decoding_bytes + len(run_samples) * tensor_bytes)
+            run_items = items[start : min(start + capacity, time_slice.stop)]
+            yield PlannedRun(version, shape, run_items, capacity, decoding_bytes + len(run_items) * tensor_bytes)

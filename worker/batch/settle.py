@@ -15,7 +15,7 @@ from operator import not_
 import structlog
 
 from heimdall.errors.jobs import QuotaExceeded, TooLarge
-from heimdall.inference.fixes import LocatedSample
+from heimdall.inference.fixes import LocatedItem
 from heimdall.inference.results import STEPS
 from heimdall.numerics.geo.ellipse import sigma_area_m2
 from heimdall.wire.problems import QUIET_CHANNEL
@@ -303,9 +303,7 @@ class Settler:
     def _count_results(self, version: str, jobs: Sequence[ComputedJob]) -> None:
         now, deliveries = time.monotonic(), [computed.job.delivery for computed in jobs]
         totals = [now - delivery.received for delivery in deliveries]
-        fixes = [
-            result.estimate for computed in jobs for result in computed.results if isinstance(result, LocatedSample)
-        ]
+        fixes = [result.estimate for computed in jobs for result in computed.results if isinstance(result, LocatedItem)]
         self._metrics.fixed(version, [sigma_area_m2(fix.covariance_m2) for fix in fixes])
         steps = zip(*[computed.job.times.seconds for computed in jobs], strict=True)
         self._metrics.located(version, totals, zip(STEPS, steps, strict=True))

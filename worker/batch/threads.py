@@ -24,7 +24,7 @@ SMALL_IQ: Final = 200_000
 """Maximum number of IQ values for which features are computed in one step on the event loop."""
 SMALL_RUN_S: Final = 0.002
 """Longest inference time per full batch, in seconds, for which a model runs on the event loop, not in a thread."""
-SMALL_SAMPLES: Final = 32
+SMALL_ITEMS: Final = 32
 """Maximum number of batch items whose fixes are computed and serialised without yielding to the event loop."""
 _TURNS_BETWEEN_PIECES: Final = 8
 """Turns of the event loop between two pieces of work, which take microseconds if nothing else is ready.

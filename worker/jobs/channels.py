@@ -24,7 +24,7 @@ from heimdall.errors.jobs import (
     TooLarge,
     UnsupportedDatatype,
 )
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.datatypes import decode_into
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import Datatype, DatatypeError
@@ -142,7 +142,7 @@ def _fragments(channels: Mapping[int, _Channel], urls: Sequence[str]) -> dict[in
         for index, channel in channels.items()
         if channel.samples.size < _FRAGMENT_SHARE * usual
     }
-    return fragments if len(channels) - len(fragments) >= UNAMBIGUOUS_RECEIVERS else {}
+    return fragments if len(channels) - len(fragments) >= FEWEST_RECEIVERS else {}
 
 
 def _interleaved(channels: Sequence[_Channel], max_bytes: int) -> tuple[Datatype, bytes]:

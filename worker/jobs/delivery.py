@@ -155,7 +155,7 @@ class Delivery:
 
     @property
     def weight_bytes(self) -> int:
-        """Estimated cost of the job in bytes, used to size batches before the body is read."""
+        """Estimated cost of the job in bytes, before its body is read. It sizes batches, and picks their thread."""
         if self.compressed:
             return self.max_body_bytes
         return len(self.dataset) * (_JSON_WEIGHT if self.content_type == JSON_CONTENT_TYPE else 1)

@@ -1,6 +1,6 @@
 """Two-level Redis cache of raw model outputs. A cache failure counts as a miss.
 
-A "row" entry stores the model's outputs for one sample. Its key is derived from the model, the contract, the input
+A "row" entry stores the model's outputs for one item. Its key is derived from the model, the contract, the input
 tensors and everything else needed to decode the outputs. A hit skips inference.
 
 A "front" entry is keyed by a job's body and canonical metadata. It holds the key of a row entry, plus the by-products

@@ -157,4 +157,5 @@ def _received(spectrum: Signal, rate_hz: float, rng: np.random.Generator) -> Sig
 
 
 def _noise(shape: tuple[int, int], rng: np.random.Generator) -> Signal:
-    return (rng.standard_normal((shape[0], 2 * shape[1]), np.float32) * np.float32(0.5**0.5)).view(np.complex64)
+    pairs = rng.standard_normal((shape[0], 2 * shape[1]), np.float32) * np.float32(0.5**0.5)
+    return np.asarray(pairs.view(np.complex64))

@@ -21,7 +21,7 @@ import scipy.fft
 
 import heimdall
 from bench.accuracy.timing import mistakes
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.simulation import accidents, accuracy, waveforms
 from heimdall.simulation.situations import SimulatedCapture, Situation, simulate
 from heimdall.wire.job import Arrival
@@ -74,7 +74,7 @@ class SituationTargets:
     def group(self) -> str | None:
         """The key of `MAX_WRONG` that applies. Three receivers have no redundancy that would reveal a fault."""
         if self.is_faulty or self.situation.accident or self.situation.second_transmitter:
-            return _FAULTY if self.situation.receivers > UNAMBIGUOUS_RECEIVERS else None
+            return _FAULTY if self.situation.receivers > FEWEST_RECEIVERS else None
         return _CORRECT
 
 

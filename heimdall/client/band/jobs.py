@@ -27,7 +27,7 @@ from heimdall.inputs.files.load import JOB_BYTES
 from heimdall.inputs.job.capture import Capture, steadied
 from heimdall.inputs.job.iq import sample_bytes
 from heimdall.inputs.job.omissions import InputReport
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.datatypes import full_scale_fraction
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.time import NANOSECONDS
@@ -249,10 +249,10 @@ def check_search(options: JobOptions, min_snr_db: float | None) -> None:
 
 
 def _check(capture: Capture, options: JobOptions, min_snr_db: float) -> None:
-    if len(capture.receivers) < UNAMBIGUOUS_RECEIVERS:
+    if len(capture.receivers) < FEWEST_RECEIVERS:
         raise CaptureError(
             Message(
-                f"locating all transmitters needs recordings from at least {UNAMBIGUOUS_RECEIVERS} receivers with "
+                f"locating all transmitters needs recordings from at least {FEWEST_RECEIVERS} receivers with "
                 f"known positions, but there are {len(capture.receivers)}: give the positions with ",
                 option.RECEIVERS,
             )

@@ -11,7 +11,7 @@ from heimdall.client.band.transmitters import Transmitters, describe
 from heimdall.client.options import JobOptions
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.inputs.job.capture import Capture
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.problems import QUIET_CHANNEL, ErrorCode
 from heimdall.wire.result import LocalizationResult
 
@@ -113,6 +113,6 @@ def _coherent_snr_db(fix: LocalizationResult) -> float:
     Two receivers with the same SNR s have the coherence c = s / (1 + s), so s = c / (1 - c).
     """
     coherences = sorted((arrival.coherence or 0.0 for arrival in fix.arrivals), reverse=True)
-    third_best = coherences[UNAMBIGUOUS_RECEIVERS - 1] if len(coherences) >= UNAMBIGUOUS_RECEIVERS else 0.0
+    third_best = coherences[FEWEST_RECEIVERS - 1] if len(coherences) >= FEWEST_RECEIVERS else 0.0
     coherence = min(max(third_best, _COHERENCE_STEP), 1 - _COHERENCE_STEP)
     return round(10 * math.log10(coherence / (1 - coherence)), 1)

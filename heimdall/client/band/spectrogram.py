@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from scipy import ndimage, special
 
 from heimdall.numerics.arrival.searching.detection.levels import common
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.parallel import map_parts
 from heimdall.numerics.signal.spectra import pooled_power
 
@@ -155,7 +155,7 @@ class Spectrograms:
         """Return the power that at least three receivers reach in each cell, scaled so that noise gives 1."""
         count = len(self.power)
         # The third highest of many noisy cells lies above their mean. Blom's rule gives its quantile.
-        quantile = (count - UNAMBIGUOUS_RECEIVERS + 1 - 0.375) / (count + 0.25)
+        quantile = (count - FEWEST_RECEIVERS + 1 - 0.375) / (count + 0.25)
         of_noise = special.gammaincinv(_FRAMES_PER_ROW, quantile) / _FRAMES_PER_ROW
         step = max(1, _CACHED_SAMPLES // (2 * self.power.shape[2]))
         level = np.empty(self.power.shape[1:], np.float32)
@@ -166,7 +166,7 @@ class Spectrograms:
 
 def third_highest(levels: Levels) -> Levels:
     """Return the third highest value along the first axis."""
-    return common(levels, UNAMBIGUOUS_RECEIVERS)
+    return common(levels, FEWEST_RECEIVERS)
 
 
 def snr_db(levels: Levels) -> float:

@@ -7,7 +7,7 @@ from numpy.typing import NDArray
 
 from heimdall.client.in_process.captures import read_job
 from heimdall.inference.contract.document import ModelContract
-from heimdall.inference.features.receiver_rows import Item
+from heimdall.inference.features.receiver_rows import AssignedCapture
 from heimdall.inference.features.tensors import Tensors
 from heimdall.inference.model.model import rules_of
 from heimdall.inference.model.outputs import position_output
@@ -53,7 +53,7 @@ class FeatureExtractor:
         self._admission.check(recording)
         return recording
 
-    def item(self, recording: JobDataset, index: int) -> Item:
+    def item(self, recording: JobDataset, index: int) -> AssignedCapture:
         """Decode one window of an admitted dataset. Raise JobError if its samples are not valid."""
         require_declared_datatype(recording, index)
         return self._plan.item(decode_capture(recording, index, self.contract.level))

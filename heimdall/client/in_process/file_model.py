@@ -11,7 +11,7 @@ from heimdall.client.in_process.cores import using_all_cores
 from heimdall.errors import LocalizationError, ModelRejected
 from heimdall.errors.jobs import InferenceFailed, JobError
 from heimdall.inference.fields.json_fields import Members
-from heimdall.inference.fixes import JobSpec, LocatedSample, read_fixes
+from heimdall.inference.fixes import JobSpec, LocatedItem, read_fixes
 from heimdall.inference.model.files import file_digest
 from heimdall.inference.model.loading import check_golden, load_model
 from heimdall.inference.model.session import SessionOptions
@@ -21,11 +21,11 @@ from heimdall.inference.results import (
     LocatedJob,
     add_timings,
     fatal_error,
+    item_at_fault,
     problem_members,
     result_members,
-    sample_at_fault,
 )
-from heimdall.inference.runs import Run, Sample, StepTimes, samples_of, split
+from heimdall.inference.runs import Item, Run, StepTimes, items_of, split
 from heimdall.inputs.job.capture import Capture
 from heimdall.numerics.signal.progress import reporting_progress
 from heimdall.wire.job import Arrivals, JobHeaders
@@ -34,7 +34,7 @@ from heimdall.wire.problems import Problem
 Progress = Callable[[float], None]
 LocalJob = tuple[Capture | Arrivals, str]
 """A capture or times of arrival, paired with the job id."""
-Located = dict[Sample, LocatedSample | JobError]
+Located = dict[Item, LocatedItem | JobError]
 
 _LOCAL: Final = "local"
 _RUN_SIZE: Final = 256
@@ -72,27 +72,27 @@ class FileModel:
         """Locate the jobs, and return for each its result as a dict, or the error that a worker would report."""
         started = time.monotonic()
         admitted = [self._admit(job, headers) for job in jobs]
-        samples = [sample for entry in admitted if isinstance(entry, list) for sample in entry]
+        items = [item for entry in admitted if isinstance(entry, list) for item in entry]
         with using_all_cores():
-            located = self._locate_all(samples, progress or (lambda _: None))
+            located = self._locate_all(items, progress or (lambda _: None))
         outcomes = [self._outcome(entry, located) if isinstance(entry, list) else entry for entry in admitted]
         drawing = time.perf_counter()
         results = result_members([outcome for outcome in outcomes if isinstance(outcome, LocatedJob)], STALE_AFTER_S)
         geometry_s, total_s = (time.perf_counter() - drawing) / max(len(results), 1), time.monotonic() - started
         answers: list[Members | LocalizationError] = []
         written = iter(results)
-        for job_samples, outcome in zip(admitted, outcomes, strict=True):
+        for job_items, outcome in zip(admitted, outcomes, strict=True):
             if isinstance(outcome, LocalizationError):
                 answers.append(outcome)
                 continue
-            assert isinstance(job_samples, list)
-            times, members = job_samples[0].times, next(written)
+            assert isinstance(job_items, list)
+            times, members = job_items[0].times, next(written)
             times.geometry = geometry_s
             add_timings(members, times.seconds, total_s)
             answers.append(members)
         return answers
 
-    def _admit(self, job: LocalJob, headers: JobHeaders) -> list[Sample] | LocalizationError:
+    def _admit(self, job: LocalJob, headers: JobHeaders) -> list[Item] | LocalizationError:
         """Read a job and check that the model accepts it. Return its items to locate, or the error."""
         content, job_id = job
         try:
@@ -104,48 +104,48 @@ class FileModel:
             self.model.admission.check(recording)
         except JobError as error:
             return _refusal(problem_members(error, spec.identity))
-        return samples_of(spec, StepTimes())
+        return items_of(spec, StepTimes())
 
-    def _outcome(self, samples: Sequence[Sample], located: Located) -> LocatedJob | LocalizationError:
-        spec, fixes = samples[0].job, [located[sample] for sample in samples]
+    def _outcome(self, items: Sequence[Item], located: Located) -> LocatedJob | LocalizationError:
+        spec, fixes = items[0].job, [located[item] for item in items]
         if (fatal := fatal_error(fixes, spec.headers)) is not None:
-            return _refusal(problem_members(fatal, spec.identity, sample_at_fault(spec, fixes, fatal)))
+            return _refusal(problem_members(fatal, spec.identity, item_at_fault(spec, fixes, fatal)))
         return LocatedJob(spec, self.reference, fixes)
 
-    def _locate_all(self, samples: Sequence[Sample], progress: Progress) -> Located:
+    def _locate_all(self, items: Sequence[Item], progress: Progress) -> Located:
         located: Located = {}
 
         def advance(count: int, fraction: float) -> None:
-            progress((len(located) + fraction * count) / len(samples))
+            progress((len(located) + fraction * count) / len(items))
 
-        for together in self._runs(samples):
+        for together in self._runs(items):
             with reporting_progress(partial(advance, len(together))):
                 located.update(self._locate(together))
-            progress(len(located) / len(samples))
+            progress(len(located) / len(items))
         return located
 
-    def _runs(self, samples: Sequence[Sample]) -> Iterator[Sequence[Sample]]:
+    def _runs(self, items: Sequence[Item]) -> Iterator[Sequence[Item]]:
         """Group the items to locate into inference batches, sorted by number of receivers.
 
         Each batch is limited in size, and its items all have the same feature shape.
         """
         plan, most = self.model.plan, self.model.contract.limited(_RUN_SIZE)
-        kinds: dict[tuple[bool, tuple[int, ...]], list[Sample]] = {}
-        for sample in sorted(samples, key=lambda sample: sample.job.recording.channels):
-            kinds.setdefault((sample.length > 0, plan.shape_key(sample.length)), []).append(sample)
+        kinds: dict[tuple[bool, tuple[int, ...]], list[Item]] = {}
+        for item in sorted(items, key=lambda item: item.job.recording.channels):
+            kinds.setdefault((item.length > 0, plan.shape_key(item.length)), []).append(item)
         for alike in kinds.values():
             least = max(_RUN_BYTES // most, plan.item_bytes(alike[0].length))
-            for part in split([max(least, _DECODED_BYTES * sample.iq_count) for sample in alike], _RUN_BYTES):
+            for part in split([max(least, _DECODED_BYTES * item.iq_count) for item in alike], _RUN_BYTES):
                 yield alike[part.start : part.stop]
 
-    def _locate(self, samples: Sequence[Sample]) -> Located:
-        run = Run.allocate(self.model, samples)
-        run.fill(range(len(samples)))
+    def _locate(self, items: Sequence[Item]) -> Located:
+        run = Run.allocate(self.model, items)
+        run.fill(range(len(items)))
         located: Located = {}
-        for sample, failure in run.errors.items():
+        for item, failure in run.errors.items():
             if not isinstance(failure, JobError):
                 raise failure
-            located[sample] = failure
+            located[item] = failure
         return located | self._compute(run.without_errors()) if run.decoded else located
 
     def _compute(self, run: Run) -> Located:
@@ -153,19 +153,19 @@ class FileModel:
         try:
             outputs = run.compute()
         except RuntimeError as error:
-            if len(run.samples) == 1:
-                return {run.samples[0]: InferenceFailed(str(error))}
-            singly = (self._compute(run.part([row])) for row in range(len(run.samples)))  # Find the one at fault.
-            return {sample: fix for located in singly for sample, fix in located.items()}
+            if len(run.items) == 1:
+                return {run.items[0]: InferenceFailed(str(error))}
+            singly = (self._compute(run.part([row])) for row in range(len(run.items)))  # Find the one at fault.
+            return {item: fix for located in singly for item, fix in located.items()}
         took_s = time.perf_counter() - started
-        for times in {sample.times for sample in run.samples}:  # The items of a batch job share theirs.
+        for times in {item.times for item in run.items}:  # The items of a batch job share theirs.
             times.inference += took_s
         try:
-            items = zip(run.samples, outputs, strict=True)
-            fixes = read_fixes(self.model, [(sample.job, sample.length, output) for sample, output in items])
+            pairs = zip(run.items, outputs, strict=True)
+            fixes = read_fixes(self.model, [(item.job, item.length, output) for item, output in pairs])
         except ValueError as error:  # A worker finds this out in its warm-up.
             raise ModelRejected(f"the model's outputs do not match its contract: {error}") from error
-        return dict(zip(run.samples, fixes, strict=True))
+        return dict(zip(run.items, fixes, strict=True))
 
 
 def _refusal(problem: dict[str, object]) -> LocalizationError:

@@ -16,7 +16,7 @@ from heimdall.inputs.receivers.assumptions import Assumptions
 from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.numerics.geo.receiver_geometry import HARMFUL_SIGMAS, Floats, directions, range_sigma_m
 from heimdall.numerics.geo.rounding import Rounded
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.warnings import WarningCode, Warnings
 
 _CONTRADICTING_SIGMAS: Final = 4.0
@@ -85,7 +85,7 @@ def _clock_drift(
     A crystal that detunes a receiver by Δ at the frequency f also makes its sample clock drift by Δ/f.
     """
     heard = [arrival for arrival in fix.get("arrivals", ()) if arrival.get("offset_hz") is not None]
-    if len(heard) < UNAMBIGUOUS_RECEIVERS:
+    if len(heard) < FEWEST_RECEIVERS:
         return
     times_s = np.array([elapsed_s.get(arrival["id"], 0.0) for arrival in heard])
     rates_m_s = np.array([arrival["offset_hz"] for arrival in heard]) / frequency_hz * SPEED_IN_AIR_M_S
@@ -100,7 +100,7 @@ def _clock_drift(
         residuals_m = errors_m - slopes @ np.linalg.lstsq(slopes, errors_m)[0]
         if np.linalg.norm(residuals_m) > _CONTRADICTING_SIGMAS * sigma_m:
             return
-        may_be_motion = len(heard) > UNAMBIGUOUS_RECEIVERS or np.abs(rates_m_s).max() < _ROAD_SPEED_M_S
+        may_be_motion = len(heard) > FEWEST_RECEIVERS or np.abs(rates_m_s).max() < _ROAD_SPEED_M_S
         if may_be_motion and staggered_m <= HARMFUL_SIGMAS * sigma_m:
             return
     apart_ppm = 1e6 * np.ptp(rates_m_s) / SPEED_IN_AIR_M_S

@@ -23,7 +23,7 @@ from heimdall.wire.result import JobResult, LocalizationResult
 from heimdall.wire.warnings import WARNING_TABLE, WarningCode, Warnings
 
 Result = JobResult | SampleResult
-Answer = Result | HeimdallError | Members
+RawOutcome = Result | HeimdallError | Members
 
 _IF_STATED: Final = ("source", "within", "pooled")
 _ABOUT_THE_INPUT: Final = frozenset(
@@ -45,7 +45,7 @@ _OMITTED: Final = {
 """The default of every result field, in order. Workers omit empty fields, but `--json` output includes them."""
 
 
-class Outcome:
+class CompletedTransmission:
     """A transmission with its result or error.
 
     Args:
@@ -56,7 +56,7 @@ class Outcome:
 
     __slots__ = ("_answer", "error", "transmission")
 
-    def __init__(self, transmission: Transmission, answer: Answer) -> None:
+    def __init__(self, transmission: Transmission, answer: RawOutcome) -> None:
         self.transmission, self._answer = transmission, answer
         self.error = answer if isinstance(answer, HeimdallError) else None
 
@@ -120,7 +120,7 @@ class Outcome:
         is_fix = "position" in members if members is self._answer else isinstance(self._answer, LocalizationResult)
         return encode_members({**(_OMITTED if is_fix else {}), **members, **more})
 
-    def complete(self) -> Outcome:
+    def complete(self) -> CompletedTransmission:
         """Add the transmission's date, source, excluded receivers, local position and warnings to the result.
 
         Call this only once. It returns the outcome itself.
@@ -167,7 +167,7 @@ class Outcome:
 class Objection(NamedTuple):
     """Warnings about a single fix, with the factor on its own covariance that they make necessary."""
 
-    outcome: Outcome
+    outcome: CompletedTransmission
     warnings: Warnings
     with_flags: bool = True
     variance_factor: float = 1.0
@@ -190,7 +190,7 @@ def _to_cover_network(fix: Members, job: object) -> float:
     return (radius_m / principal_axes(own_covariance_m2(fix)).sigma_major_m) ** 2
 
 
-def report_warnings(report: InputReport, outcomes: Iterable[Outcome]) -> None:
+def report_warnings(report: InputReport, outcomes: Iterable[CompletedTransmission]) -> None:
     """Add the warnings that concern the input of these fixes to a report."""
     for outcome in outcomes:
         for doubt, message in (outcome.transmission.doubts or {}).items():
@@ -200,7 +200,7 @@ def report_warnings(report: InputReport, outcomes: Iterable[Outcome]) -> None:
                 report.warn(code, message)
 
 
-def report_outcomes(report: InputReport, outcomes: Sequence[Outcome]) -> None:
+def report_outcomes(report: InputReport, outcomes: Sequence[CompletedTransmission]) -> None:
     """Add the receptions that these fixes did not use, and the warnings about their input, to a report."""
     report_warnings(report, outcomes)
     for outcome in outcomes:
@@ -212,10 +212,10 @@ def report_outcomes(report: InputReport, outcomes: Sequence[Outcome]) -> None:
             report.add("rejected receptions", f"{receiver} in {transmission.name} ({reason})")
 
 
-def answered(name: str, answer: Result | Problem) -> Outcome:
-    """Wrap the reply to a job that another program published as an `Outcome`.
+def answered(name: str, answer: Result | Problem) -> CompletedTransmission:
+    """Wrap the reply to a job that another program published as an `CompletedTransmission`.
 
     The job's `session_id` is used as the transmitter's name.
     """
     unknown = Transmission(name, HeimdallError("only the answer is known"), source=answer.session_id)
-    return Outcome(unknown, LocalizationError(answer) if isinstance(answer, Problem) else answer)
+    return CompletedTransmission(unknown, LocalizationError(answer) if isinstance(answer, Problem) else answer)

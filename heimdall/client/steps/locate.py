@@ -1,7 +1,5 @@
 """Locate transmissions, either in this process or on workers, with the same steps before and after."""
 
-from __future__ import annotations  # `inspect.signature` must work without the imports that only type checkers see.
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, closing, contextmanager
@@ -12,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol, Unpack, cast
 from pydantic import ValidationError
 
 from heimdall.client.options import JobOptions, check_options, with_priority
-from heimdall.client.steps.complete import Answer, Outcome
+from heimdall.client.steps.complete import CompletedTransmission, RawOutcome
 from heimdall.client.steps.pipeline import Request, after_transport, before_transport, with_job_id
 from heimdall.client.steps.prepare import Locatable, job_of
 from heimdall.client.steps.queue import Messenger, QueueTransport
@@ -46,7 +44,7 @@ _CONCURRENT_ARRIVALS: Final = 64
 class Backend(Protocol):
     """The interface for locating jobs, implemented by an in-process model and by a connection to workers."""
 
-    def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[Answer]:
+    def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[RawOutcome]:
         """Locate the requests, and return a result or an error for each, in order."""
 
 
@@ -56,7 +54,7 @@ def locate_batch(
     options: JobOptions,
     progress: Progress | None = None,
     review: Review | None = None,
-) -> list[Outcome]:
+) -> list[CompletedTransmission]:
     """Locate a batch of transmissions, including pre- and post-processing, and return their outcomes in order.
 
     To check the timestamps of successive batches together, pass the same `review` object to each call.
@@ -81,7 +79,7 @@ class Here:
 
     model: FileModel
 
-    def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[Answer]:
+    def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[RawOutcome]:
         """Locate the requests in batches. If resampling is allowed, retry those with the wrong sample rate."""
         headers = _headers(options)
         answers = self._answers(requests, headers, progress)
@@ -91,8 +89,8 @@ class Here:
                 answers[index] = self._answers([retry], headers, progress)[0]
         return answers
 
-    def _answers(self, requests: Sequence[Request], headers: JobHeaders, progress: Progress) -> list[Answer]:
-        answers: list[Answer] = []
+    def _answers(self, requests: Sequence[Request], headers: JobHeaders, progress: Progress) -> list[RawOutcome]:
+        answers: list[RawOutcome] = []
         for within, alike in groupby(requests, lambda request: request.within):
             jobs = [(job_of(request.transmission), _job_id(request.transmission)) for request in alike]
             answers += self.model.answer(jobs, headers.model_copy(update={"within": within}), progress)
@@ -126,17 +124,17 @@ class Workers:
         with closing(LoopThread()) as loop:
             yield cls(QueueTransport(loop.enter(connecting)), loop)
 
-    def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[Answer]:
+    def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[RawOutcome]:
         """Send the requests concurrently, and return a result or an error for each, in order."""
         return self.loop.run(self._answers(requests, options, progress))
 
-    async def _answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> list[Answer]:
+    async def _answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> list[RawOutcome]:
         has_recordings = any(isinstance(request.transmission.job, Capture) for request in requests)
         slots = asyncio.Semaphore(_CONCURRENT_RECORDINGS if has_recordings else _CONCURRENT_ARRIVALS)
         options = with_priority(options, "urgent" if len(requests) == 1 else "normal")
         done = 0
 
-        async def answer(request: Request) -> Answer:
+        async def answer(request: Request) -> RawOutcome:
             nonlocal done
             async with slots:
                 reply = await self.transport.answer(request, options)

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from heimdall.client.steps.complete import Answer, Outcome, report_outcomes
+from heimdall.client.steps.complete import CompletedTransmission, RawOutcome, report_outcomes
 from heimdall.client.steps.pool import pooled
 from heimdall.client.steps.prepare import Locatable, prepared, transmission_of, within_of
 from heimdall.client.steps.review import Review
@@ -80,10 +80,10 @@ def before_transport(
 
 def after_transport(
     requests: Sequence[Request],
-    answers: Iterable[Answer],
+    answers: Iterable[RawOutcome],
     review: Review | None = None,
     report: InputReport | None = None,
-) -> list[Outcome]:
+) -> list[CompletedTransmission]:
     """Add client-side information to each result, and check that timing errors match their specified sigma.
 
     Args:
@@ -93,7 +93,9 @@ def after_transport(
         report: collects the receptions that were not used, and the client's warnings.
     """
     remaining = iter(answers)
-    outcomes = [Outcome(request.transmission, request.error or next(remaining)).complete() for request in requests]
+    outcomes = [
+        CompletedTransmission(request.transmission, request.error or next(remaining)).complete() for request in requests
+    ]
     if report is not None:
         report_outcomes(report, outcomes)
     return outcomes if review is None else review.after(outcomes)

@@ -4,7 +4,7 @@ import logging
 from dataclasses import replace
 
 from heimdall.client.options import JobOptions
-from heimdall.client.steps.complete import Answer
+from heimdall.client.steps.complete import RawOutcome
 from heimdall.client.steps.pipeline import Request
 from heimdall.client.steps.prepare import prepared
 from heimdall.client.transport.job_message import resampled_id
@@ -17,20 +17,20 @@ from heimdall.wire.problems import ErrorCode, model_rate
 logger = logging.getLogger(__name__)
 
 
-def wanted_rate(answer: Answer) -> float | None:
+def wanted_rate(answer: RawOutcome) -> float | None:
     """Return the rate in hertz that a `sample_rate_mismatch` error asks for, or None for any other answer."""
     if isinstance(answer, LocalizationError) and answer.code is ErrorCode.SAMPLE_RATE_MISMATCH:
         return model_rate(answer.problem)
     return None
 
 
-def should_resample(request: Request, answer: Answer, options: JobOptions) -> bool:
+def should_resample(request: Request, answer: RawOutcome, options: JobOptions) -> bool:
     """Return whether a recording was rejected for its sample rate, and the options allow resampling."""
     is_recording = isinstance(request.transmission.job, Capture)
     return options.get("resample", False) and is_recording and wanted_rate(answer) is not None
 
 
-def resampled(request: Request, refusal: Answer, *, for_workers: bool) -> Request:
+def resampled(request: Request, refusal: RawOutcome, *, for_workers: bool) -> Request:
     """Return the request resampled to the rate named in the model's error `refusal`.
 
     Call this only if `should_resample` returned True.

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from heimdall.client.steps.complete import Objection, Outcome, warn
+from heimdall.client.steps.complete import CompletedTransmission, Objection, warn
 from heimdall.errors import CaptureError, LocalizationError, option
 from heimdall.errors.jobs import FaultyRow
 from heimdall.errors.message import Message
@@ -14,7 +14,7 @@ from heimdall.inputs.timestamps.diagnosis.advice import advice_on
 from heimdall.inputs.timestamps.diagnosis.residuals import Residuals, birge_factor
 from heimdall.inputs.timestamps.diagnosis.scatter import MISLEADING, Contradiction, Scatter
 from heimdall.inputs.timestamps.resolution import Rounding
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS, centroid
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, centroid
 from heimdall.numerics.geo.wgs84 import flat_distance_m
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
@@ -56,7 +56,7 @@ class Review:
         self._rounding.survey(transmission.job for transmission in batch if isinstance(transmission.job, Arrivals))
         return list(map(self._allowing_for_rounding, batch)) if self._rounding.matters else batch
 
-    def after(self, outcomes: list[Outcome]) -> list[Outcome]:
+    def after(self, outcomes: list[CompletedTransmission]) -> list[CompletedTransmission]:
         """Update the diagnosis from a batch of fixes. If the residuals exceed the sigma, widen the fixes."""
         fixes = [
             (outcome, job)
@@ -71,7 +71,7 @@ class Review:
             warn([objection for objection in objections if objection.warnings])
         return outcomes
 
-    def _diagnose(self, fixes: Sequence[tuple[Outcome, Arrivals]]) -> None:
+    def _diagnose(self, fixes: Sequence[tuple[CompletedTransmission, Arrivals]]) -> None:
         sampled = False
         for outcome, job in fixes:
             # Pooled timestamps have another sigma, so each transmission's own are judged.
@@ -85,7 +85,7 @@ class Review:
             self._report.warn("steady_error", advice.get(False))
             self._report.warn("sigma_mismatch", advice.get(True))
 
-    def _suggest_area(self, fixes: Sequence[tuple[Outcome, Arrivals]]) -> None:
+    def _suggest_area(self, fixes: Sequence[tuple[CompletedTransmission, Arrivals]]) -> None:
         """Suggest a search area if many fixes lie outside their network, unless something else explains that."""
         self._judged += len(fixes)
         self._outside += sum(_is_astray(outcome, job) for outcome, job in fixes)
@@ -109,7 +109,7 @@ def _warning(found: Contradiction, *, by_option: bool) -> Warnings:
 
 
 def _objection(
-    outcome: Outcome, job: Arrivals, found: Sequence[Contradiction], warnings: Sequence[Warnings]
+    outcome: CompletedTransmission, job: Arrivals, found: Sequence[Contradiction], warnings: Sequence[Warnings]
 ) -> Objection:
     """Return the factor that gives a fix the sigma that the table has measured, and the warnings that say so.
 
@@ -124,7 +124,7 @@ def _objection(
         if contradiction.is_confined and steady.isdisjoint(each.id for each in job.receivers):
             continue
         applying |= warning
-        is_tested = len(job.receivers) > UNAMBIGUOUS_RECEIVERS and "inconsistent" not in outcome.flags
+        is_tested = len(job.receivers) > FEWEST_RECEIVERS and "inconsistent" not in outcome.flags
         if contradiction.is_uneven and is_tested:
             continue
         is_flagged |= contradiction.ratio > MISLEADING
@@ -133,7 +133,7 @@ def _objection(
     return Objection(outcome, applying, with_flags=is_flagged, variance_factor=ratio**2 / birge_factor(fix))
 
 
-def _is_astray(outcome: Outcome, job: Arrivals) -> bool:
+def _is_astray(outcome: CompletedTransmission, job: Arrivals) -> bool:
     """Return whether a fix without a search area has a poor geometry, and lies beyond all of its receivers."""
     if "poor_geometry" not in outcome.flags:
         return False

@@ -1,7 +1,5 @@
 """Find all emissions in a recording, locate each one, and merge the fixes into transmitters."""
 
-from __future__ import annotations  # `inspect.signature` must work without the imports that only type checkers see.
-
 import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -11,7 +9,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from heimdall.client.options import JobOptions, with_priority
-from heimdall.client.steps.complete import Outcome, report_warnings
+from heimdall.client.steps.complete import CompletedTransmission, report_warnings
 from heimdall.client.steps.cut import batches_of
 from heimdall.client.steps.locate import Backend, Progress, locate_batch
 from heimdall.client.steps.pool import NOT_FOR_IQ
@@ -37,7 +35,7 @@ _NAMED: Final = "transmitter"
 class Searched(NamedTuple):
     """The result of a search: an outcome for each transmitter, and the error that ended the search early, if any."""
 
-    outcomes: list[Outcome]
+    outcomes: list[CompletedTransmission]
     transmitters: Transmitters
     error: HeimdallError | None
 
@@ -96,7 +94,9 @@ class Search:
         error = self._locate(backend, progress or (lambda _: None))
         transmitters, recording = self._search.transmitters(), prepared(self._recording, self._report)
         named = ((prefix + fix.transmitter, fix) for fix in recognise(transmitters))
-        outcomes = [Outcome(replace(recording, name=name, source=name), fix).complete() for name, fix in named]
+        outcomes = [
+            CompletedTransmission(replace(recording, name=name, source=name), fix).complete() for name, fix in named
+        ]
         if self._report is not None:
             report_warnings(self._report, outcomes)
         transmitters[:] = [outcome.result for outcome in outcomes]  # type: ignore[misc]  # Completing keeps their class.
@@ -136,7 +136,7 @@ class Monitor:
         self._options, self._min_snr_db, self._roster = options, min_snr_db, Roster(_names(journal))
         self._report = options.get("report") or InputReport()
 
-    def search(self, recording: Transmission, backend: Backend) -> list[Outcome]:
+    def search(self, recording: Transmission, backend: Backend) -> list[CompletedTransmission]:
         """Search the next recording, and return an outcome for each transmitter found.
 
         If an error stopped the search, an additional outcome holds that error.
@@ -155,7 +155,7 @@ class Monitor:
             outcome.transmission.begins_track = outcome.transmission.source in self._roster.returned
         outcomes = list(searched.outcomes)
         if searched.error:
-            outcomes.append(Outcome(recording, searched.error))
+            outcomes.append(CompletedTransmission(recording, searched.error))
         else:
             for line in searched.summary():
                 logger.info("%s: %s", recording.name, line)

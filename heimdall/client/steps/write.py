@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import orjson
 
-from heimdall.client.steps.complete import Outcome
+from heimdall.client.steps.complete import CompletedTransmission
 from heimdall.client.steps.track import Tracking, place_in_time
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
 from heimdall.errors.jobs import Expired, MalformedMetadata
@@ -89,7 +89,7 @@ class Writer:
         self._needs_geojson = writing.form in ("geojson", "geojson_seq")
         self._has_fix = False
 
-    def add(self, outcomes: Sequence[Outcome]) -> list[list[Entry]]:
+    def add(self, outcomes: Sequence[CompletedTransmission]) -> list[list[Entry]]:
         """Write outcomes, and return the report entries of each. For plain JSON output, these lists are empty.
 
         Raises:
@@ -120,7 +120,7 @@ class Writer:
             if self._page:
                 self._page.finish()
 
-    def _entries(self, outcome: Outcome) -> list[Entry]:
+    def _entries(self, outcome: CompletedTransmission) -> list[Entry]:
         transmission = outcome.transmission
         if outcome.error:
             return [Failed(transmission.name, _problem(outcome.error), transmission.source)]
@@ -149,7 +149,7 @@ class Writer:
         if hint:
             logger.warning("%s", hint)
 
-    def _json_line(self, outcome: Outcome, entries: Sequence[Entry]) -> bytes:
+    def _json_line(self, outcome: CompletedTransmission, entries: Sequence[Entry]) -> bytes:
         """Return a result or error as one line of JSON.
 
         A client-side error, such as a timeout, produces a line only if the input is a table of arrival times. Every

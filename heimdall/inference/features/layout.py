@@ -7,7 +7,7 @@ from heimdall.inference.contract.timing import Timing
 from heimdall.inference.features.arrival_columns import ArrivalMeasurement, TimingJob, measure_arrivals
 from heimdall.inference.parsing.recording import IqCapture
 from heimdall.numerics.arrival.searching.faults import Fault
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.channel_layout import FRAMES, has_other_channel_count, is_one_stream, is_ramp
 from heimdall.wire.time import NANOSECONDS
 
@@ -20,7 +20,7 @@ def with_layout_checked(
     Receivers count as back to back only if the delays, the samples and the other layout all show it.
     """
     lags = _lags_in_samples(measurement, capture, channels, job.sample_rate_hz)
-    if len(lags) < UNAMBIGUOUS_RECEIVERS:
+    if len(lags) < FEWEST_RECEIVERS:
         return measurement
     # Skipping samples folds a wide signal over itself, which bends the ramp and looks like a second transmitter.
     has_ramp = is_ramp(list(lags.values()), list(lags), len(capture.receivers))
@@ -59,4 +59,4 @@ def _correlates_back_to_back(capture: IqCapture, channels: Sequence[int], job: T
     """In a correct recording, the other layout compares different times, and finds nothing in common."""
     other = capture.samples.T.reshape(capture.samples.shape)[list(channels)]
     (again,) = measure_arrivals([replace(job, samples=other, may_loop=False)], timing)
-    return bool(again.columns["arrival_heard"].sum() >= UNAMBIGUOUS_RECEIVERS)
+    return bool(again.columns["arrival_heard"].sum() >= FEWEST_RECEIVERS)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.geo.wgs84 import distance_m
 from heimdall.wire.geo import Receiver
 
@@ -21,7 +21,7 @@ def misplaced_receivers(receivers: Sequence[Receiver]) -> dict[int, str]:
 
     This runs for every job, so it first compares plain degrees.
     """
-    if len(receivers) < UNAMBIGUOUS_RECEIVERS:
+    if len(receivers) < FEWEST_RECEIVERS:
         return {}
     points = [receiver.geolocation.coordinates[:2] for receiver in receivers]
     longitudes, latitudes = map(sorted, zip(*points, strict=True))

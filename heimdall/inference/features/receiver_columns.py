@@ -14,7 +14,7 @@ from heimdall.inference.contract.inputs import Column
 from heimdall.inference.features.arrival_columns import ArrivalMeasurement, Columns, TimingJob, measure_arrivals
 from heimdall.inference.features.layout import with_layout_checked
 from heimdall.inference.features.propagation import path_prior
-from heimdall.inference.features.receiver_rows import Item, ItemGroup, centre_of
+from heimdall.inference.features.receiver_rows import AssignedCapture, ItemGroup, centre_of
 from heimdall.inference.features.stated_arrivals import stated_columns
 from heimdall.inference.parsing.recording import IqCapture
 from heimdall.numerics.geo.wgs84 import wgs84_to_enu
@@ -126,7 +126,7 @@ class ReceiverColumns:
         values |= self._relative(latitude, longitude, origin)
         return values | _within_columns(items) if self._needs_within else values
 
-    def _common_columns(self, item: Item) -> dict[str, float]:
+    def _common_columns(self, item: AssignedCapture) -> dict[str, float]:
         job = item.capture
         common = {"center_frequency": job.center_frequency_hz or 0.0}
         if self._needs_path:
@@ -150,7 +150,7 @@ class ReceiverColumns:
         return rate
 
 
-def _within_columns(items: Sequence[Item]) -> Columns:
+def _within_columns(items: Sequence[AssignedCapture]) -> Columns:
     """Return the (batch, 1) feature columns that describe each job's search area, with zeros if it has none."""
     values = np.zeros((3, len(items), 1))
     for index, item in enumerate(items):

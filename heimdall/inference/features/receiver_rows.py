@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from heimdall.inference.contract.document import ModelContract, Origin
 from heimdall.inference.contract.receivers import Slots
 from heimdall.inference.parsing.recording import IqCapture, Level
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS, centroid, well_placed
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, centroid, well_placed
 from heimdall.numerics.signal.receiver_features import ReceiverFeatures
 from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import Within
@@ -78,7 +78,7 @@ class ReceiverRows:
     @property
     def few(self) -> bool:
         """Whether too few receivers were used for an unambiguous position, although the model accepts more."""
-        return len(self.used) < UNAMBIGUOUS_RECEIVERS <= len(self.channels)
+        return len(self.used) < FEWEST_RECEIVERS <= len(self.channels)
 
 
 class RowAssigner:
@@ -230,7 +230,7 @@ def _used(channels: tuple[int, ...], silent: tuple[int, ...]) -> tuple[int, ...]
     return tuple(channel for channel in channels if channel >= 0 and channel not in silent)
 
 
-class Item(NamedTuple):
+class AssignedCapture(NamedTuple):
     """A decoded capture, with the assignment of its receivers to tensor rows.
 
     Attributes:
@@ -257,7 +257,7 @@ class ItemGroup:
         samples: each item's samples (R, N), in row order.
     """
 
-    items: Sequence[Item]
+    items: Sequence[AssignedCapture]
     rows: NDArray[np.intp]
     channels: NDArray[np.intp]
     samples: Sequence[NDArray[np.complex64]]
@@ -267,12 +267,12 @@ class ItemGroup:
         """All samples in one array (B, R, N). A single item is not copied."""
         return self.samples[0][np.newaxis] if len(self.samples) == 1 else np.array(self.samples)
 
-    def silent_rows(self, item: Item) -> NDArray[np.intp]:
+    def silent_rows(self, item: AssignedCapture) -> NDArray[np.intp]:
         """Return the tensor rows of an item's receivers that have no signal."""
         return self.rows[np.isin(self.channels, item.rows.silent)]
 
     @classmethod
-    def of(cls, items: Sequence[Item], level: Level) -> ItemGroup:
+    def of(cls, items: Sequence[AssignedCapture], level: Level) -> ItemGroup:
         """Build a group from one or more items with the same layout.
 
         Raises:

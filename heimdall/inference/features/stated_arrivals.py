@@ -12,10 +12,10 @@ import numpy as np
 from heimdall.inference.contract.timing import Timing
 from heimdall.inference.features.arrival_columns import ECHO_BASELINES, Columns, clock_sigma_ns
 from heimdall.inference.features.propagation import may_be_sky_wave
-from heimdall.inference.features.receiver_rows import Item
+from heimdall.inference.features.receiver_rows import AssignedCapture
 from heimdall.inference.parsing.recording import IqCapture
 from heimdall.numerics.geo.paths import MEAN_RADIUS_M, SPEED_IN_AIR_M_S
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS, separations_m, shared_sites
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, separations_m, shared_sites
 
 _NAMES: Final = ("arrival_ns", "arrival_sigma_ns", "time_sigma_ns", "arrival_heard")
 STATED_DELAY: Final = "stated_delay_ns"
@@ -39,7 +39,7 @@ _FLATTENING_ALLOWANCE: Final = 1.01
 """Upper bound on the ratio of an arc's length on the WGS84 ellipsoid to its spherical approximation."""
 
 
-def stated_columns(items: Sequence[Item], channels: Sequence[int], timing: Timing) -> Columns:
+def stated_columns(items: Sequence[AssignedCapture], channels: Sequence[int], timing: Timing) -> Columns:
     """Return the (batch, receiver) timing columns for jobs that supply times of arrival.
 
     All jobs must use the same channels. The spectral tilt is 0, since multipath cannot be measured without IQ.
@@ -51,7 +51,7 @@ def stated_columns(items: Sequence[Item], channels: Sequence[int], timing: Timin
     return columns | {"arrival_ns": delay_ns * heard, "arrival_tilt_ns": 0.0 * heard, STATED_DELAY: delay_ns}
 
 
-def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[float]]:
+def _figures(item: AssignedCapture, channels: Sequence[int], timing: Timing) -> list[list[float]]:
     """Return one job's delays, arrival sigmas, clock sigmas and validity flags, each with one value per receiver."""
     capture = item.capture
     stated = capture.arrivals
@@ -86,7 +86,7 @@ def _left_out(
     if (echo_ns := ECHO_BASELINES * max(apart_m) * _NS_PER_M) < ECHO_NS:
         suspects = _impossible(delay_ns, sigma_ns, apart_m, echo_ns)
         # This limit is only a guess, so it must not cost the job its fix.
-        if len(delay_ns) - len(suspects) >= UNAMBIGUOUS_RECEIVERS and _stand_apart(suspects, delay_ns):
+        if len(delay_ns) - len(suspects) >= FEWEST_RECEIVERS and _stand_apart(suspects, delay_ns):
             return suspects
     return _impossible(delay_ns, sigma_ns, apart_m, ECHO_NS)
 

@@ -35,7 +35,13 @@ from heimdall.inference.features.measurements import (
 )
 from heimdall.inference.features.misplaced import misplaced_receivers
 from heimdall.inference.features.receiver_columns import GroupArrivals, ReceiverColumns
-from heimdall.inference.features.receiver_rows import Item, ItemGroup, ReceiverRows, RowAssigner, dead_channels
+from heimdall.inference.features.receiver_rows import (
+    AssignedCapture,
+    ItemGroup,
+    ReceiverRows,
+    RowAssigner,
+    dead_channels,
+)
 from heimdall.inference.parsing.recording import IqCapture
 from heimdall.numerics.signal.crop_pad import crop_or_pad
 from heimdall.numerics.signal.receiver_features import ReceiverFeatures, mean_power
@@ -91,7 +97,7 @@ class FeaturePlan:
         """Names of the tensors of measurements, which feed the checks and the result instead of the graph."""
         return tuple(self._measured_shapes)
 
-    def item(self, capture: IqCapture, *, as_it_is: bool = False) -> Item:
+    def item(self, capture: IqCapture, *, as_it_is: bool = False) -> AssignedCapture:
         """Assign a capture's receivers to tensor rows, without those that are evidently faulty, unless `as_it_is`.
 
         Raises:
@@ -121,7 +127,7 @@ class FeaturePlan:
                 return self._item(capture, left_out, tuple(swapped))
         return self._item(capture, unusable, tuple(swapped))
 
-    def without_outlier(self, tensors: Tensors, index: int, item: Item) -> Item | None:
+    def without_outlier(self, tensors: Tensors, index: int, item: AssignedCapture) -> AssignedCapture | None:
         """Return the item without the one receiver that puts it far outside the training data, if it can spare that.
 
         The item's row of the tensors is then emptied, and must be filled again.
@@ -141,7 +147,7 @@ class FeaturePlan:
         left_out = {at: reasons[each.id] for at, each in enumerate(receivers) if at not in channels}
         return self._item(item.capture, left_out | {outlier: _OUTLIER}, (outlier,))
 
-    def _item(self, capture: IqCapture, left_out: Mapping[int, str], faulty: tuple[int, ...] = ()) -> Item:
+    def _item(self, capture: IqCapture, left_out: Mapping[int, str], faulty: tuple[int, ...] = ()) -> AssignedCapture:
         """Assign the rows, measuring the receivers' SNR first if the contract requires it.
 
         Args:
@@ -150,7 +156,7 @@ class FeaturePlan:
         """
         if capture.arrivals is not None:
             assigned = self.assigner.assign_arrivals(capture.receivers, capture.arrivals.delay_ns, left_out)
-            return Item(capture, assigned.blaming(capture.receivers, faulty))
+            return AssignedCapture(capture, assigned.blaming(capture.receivers, faulty))
         measured: dict[str, ReceiverFeatures] = {}
 
         def silent(channels: Sequence[int]) -> tuple[int, ...]:
@@ -162,7 +168,7 @@ class FeaturePlan:
         powers = partial(mean_power, capture.samples)
         assigned = self.assigner.assign(capture.receivers, len(capture.samples), powers, silent, left_out)
         features = measured["all"].of(assigned.occupied[1]) if measured else None
-        return Item(capture, assigned.blaming(capture.receivers, faulty), features)
+        return AssignedCapture(capture, assigned.blaming(capture.receivers, faulty), features)
 
     def _shape_key(self, n_samples: int) -> tuple[int, ...]:
         """Return the number of frames of each spectrogram input."""
@@ -177,7 +183,7 @@ class FeaturePlan:
     def _item_bytes(self, n_samples: int) -> int:
         return sum(math.prod(shape) * np.dtype(dtype).itemsize for _, shape, _, dtype in self._layout(n_samples))
 
-    def fill(self, tensors: Tensors, first: int, *items: Item) -> None:
+    def fill(self, tensors: Tensors, first: int, *items: AssignedCapture) -> None:
         """Compute the features of items with the same layout, and write them to the batch from index `first`.
 
         Raises:
@@ -300,7 +306,7 @@ def _iq_rows(samples: NDArray[np.complex64], bound: IqInput) -> NDArray[np.float
 
 
 def _identities(
-    bound: ReceiverIdsInput, item: Item, rows: NDArray[np.intp], channels: NDArray[np.intp]
+    bound: ReceiverIdsInput, item: AssignedCapture, rows: NDArray[np.intp], channels: NDArray[np.intp]
 ) -> NDArray[np.int64]:
     if bound.table == "row":
         return rows.astype(np.int64)

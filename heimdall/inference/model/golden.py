@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.inference.contract.document import Golden, Tolerance
-from heimdall.inference.features.receiver_rows import Item
+from heimdall.inference.features.receiver_rows import AssignedCapture
 from heimdall.inference.features.tensors import FEATURES_VERSION
 from heimdall.inference.model.model import Model, Outputs
 from heimdall.numerics.geo.wgs84 import wgs84_to_enu
@@ -98,7 +98,7 @@ def in_tolerances(got: NDArray[np.float64], expected: NDArray[np.float64], toler
     return float(np.max(np.nan_to_num(np.abs(got - expected) / allowed, nan=np.inf), initial=0.0))
 
 
-def fix_deviation(model: Model, golden: Golden, item: Item | None) -> FixDeviation | None:
+def fix_deviation(model: Model, golden: Golden, item: AssignedCapture | None) -> FixDeviation | None:
     """Measure how far the model's fix is from a golden vector's, or return None if fixes cannot be compared.
 
     This is the fallback for a vector whose raw outputs exceed their tolerances.

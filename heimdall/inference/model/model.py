@@ -13,7 +13,7 @@ from shapely.errors import ShapelyError
 
 from heimdall.errors import ModelRejected
 from heimdall.inference.contract.document import Golden, ModelContract
-from heimdall.inference.features.receiver_rows import Item
+from heimdall.inference.features.receiver_rows import AssignedCapture
 from heimdall.inference.features.tensors import FeaturePlan, Tensors
 from heimdall.inference.model.admission import Admission
 from heimdall.inference.model.outputs import Estimates, check_components, read_outputs
@@ -49,7 +49,7 @@ class Model:
         """
         return cls(contract, session, *rules_of(contract))
 
-    def item(self, recording: JobDataset, index: int = 0, *, as_it_is: bool = False) -> Item:
+    def item(self, recording: JobDataset, index: int = 0, *, as_it_is: bool = False) -> AssignedCapture:
         """Decode one window of a recording, and assign its receivers to tensor rows.
 
         Args:
@@ -69,7 +69,7 @@ class Model:
         contract = self.contract
         return contract.needs_arrivals and not contract.needs_iq_for and channels <= contract.capacity
 
-    def features(self, item: Item) -> Tensors:
+    def features(self, item: AssignedCapture) -> Tensors:
         """Compute the input tensors of one item, in canonical axis order.
 
         Raises:
@@ -112,7 +112,7 @@ class Model:
         except (ValueError, IndexError) as error:
             raise ValueError(_unreadable(outputs, len(origins), error)) from error
 
-    def reproduce(self, golden: Golden) -> tuple[Outputs, Tensors, Item | None]:
+    def reproduce(self, golden: Golden) -> tuple[Outputs, Tensors, AssignedCapture | None]:
         """Run a golden vector.
 
         Returns:

@@ -12,7 +12,7 @@ from heimdall.inference.model.outputs import Estimate
 from heimdall.inference.quality.evidence import Evidence
 from heimdall.numerics.geo.ellipse import principal_axes
 from heimdall.numerics.geo.receiver_geometry import azimuthal_gap_deg, dilution, unit_vectors
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS, count_sites, describe_sites
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, count_sites, describe_sites
 from heimdall.wire.warnings import WarningCode, Warnings
 
 NOTHING_TO_CHECK: Final = "detected by three receivers or fewer, which is too few to check the fix for consistency"
@@ -53,7 +53,7 @@ def run_checks(evidence: Evidence, fix: Estimate) -> tuple[Warnings, Json]:
     heard = sum(evidence.measured.heard)
     notes = [describe_sites(evidence.in_use, evidence.shared_sites)] if evidence.shared_sites else []
     is_untested = "inconsistent" in values and WarningCode.INCONSISTENT not in failed
-    if is_untested and count_sites(heard, evidence.shared_sites) <= UNAMBIGUOUS_RECEIVERS:
+    if is_untested and count_sites(heard, evidence.shared_sites) <= FEWEST_RECEIVERS:
         notes.append(NOTHING_TO_CHECK)
     return failed, {
         "dop": dop,

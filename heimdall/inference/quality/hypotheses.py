@@ -24,7 +24,7 @@ from heimdall.numerics.geo.covering import FAULT_COST, Bound, Candidate
 from heimdall.numerics.geo.paths import METRES_PER_NS, radio_horizon_m
 from heimdall.numerics.geo.range_fit import Hypothesis, Pair, Problem, Ranges
 from heimdall.numerics.geo.rounding import rounded_positions
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS, coordinates_of
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, coordinates_of
 from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.wire.geo import Receiver
 from heimdall.wire.warnings import WARNING_TABLE, Handling, WarningCode, Warnings
@@ -52,7 +52,7 @@ _REMOTE: Final = 5.0
 """Distance, in sizes of the network, from which a receiver that the model has left out cannot be the right one."""
 _MOST_SUSPECTS: Final = 7
 """Number of receivers that are suspected of a fault, by their residuals. Their pairs make 21 hypotheses."""
-_FEWEST_FOR_TWO_FAULTS: Final = UNAMBIGUOUS_RECEIVERS + 2
+_FEWEST_FOR_TWO_FAULTS: Final = FEWEST_RECEIVERS + 2
 _LEAST_SIGMA_M: Final = 0.01
 """Least sigma of a range. The solver's outputs are single precision, so its residuals are no better than that."""
 _GEOID_M: Final = 110.0
@@ -127,7 +127,7 @@ def _ranges(evidence: Evidence, weighed: Sequence[bool], fix: Estimate, warnings
     residuals_m, sigmas_m = measured_ns.compress(weighed, axis=1) * METRES_PER_NS
     if WarningCode.POSITION_ROUNDED in warnings and (rounded := rounded_positions(receivers)):
         sigmas_m = np.hypot(sigmas_m, [rounded.sigmas_m.get(receiver.id, 0.0) for receiver in receivers])
-    if WarningCode.AMBIGUOUS_DELAY in warnings and len(receivers) <= UNAMBIGUOUS_RECEIVERS:
+    if WarningCode.AMBIGUOUS_DELAY in warnings and len(receivers) <= FEWEST_RECEIVERS:
         sigmas_m = np.full_like(sigmas_m, sigmas_m.max())  # Nothing shows that the others are at the right peak.
     sites_m = np.column_stack(wgs84_to_enu(*fix[:2], latitudes, longitudes))
     return Ranges(sites_m, (height_m - altitudes_m) * counts, residuals_m, sigmas_m.clip(_LEAST_SIGMA_M)), height_m
@@ -185,7 +185,7 @@ def _faults(used: Sequence[bool], own: Hypothesis, ranges: Ranges) -> Iterator[H
     count = len(ranges.sigmas_m)
     suspects = np.argsort(-np.abs(ranges.residuals_m / ranges.sigmas_m))[:_MOST_SUSPECTS].tolist()
     blamed = [tuple(at for at, is_used in enumerate(used) if not is_used)]
-    if count > UNAMBIGUOUS_RECEIVERS:
+    if count > FEWEST_RECEIVERS:
         blamed += combinations(suspects, 1)
     if count >= _FEWEST_FOR_TWO_FAULTS:
         blamed += combinations(suspects, 2)

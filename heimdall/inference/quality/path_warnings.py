@@ -19,7 +19,7 @@ from heimdall.inference.quality.evidence import Evidence
 from heimdall.inference.quality.hops import hop_counts
 from heimdall.numerics.geo.paths import clock_sigma_m
 from heimdall.numerics.geo.receiver_geometry import range_sigma_m, unit_vectors
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.warnings import WarningCode
 
 _BEYOND_HORIZON_M: Final = 500e3
@@ -80,7 +80,7 @@ def altitude_warnings(evidence: Evidence, fix: Estimate, *, is_inconsistent: boo
         return
     prior, used = evidence.prior, evidence.heard_by  # A receiver may have been left out because of its altitude.
     known, is_straight = sum(map(has_altitude, used)), prior.propagation == "line_of_sight"
-    is_unconfirmed = is_inconsistent or len(used) <= UNAMBIGUOUS_RECEIVERS
+    is_unconfirmed = is_inconsistent or len(used) <= FEWEST_RECEIVERS
     if known == len(used) and is_straight and seems_above_ground(used, prior.height_m):
         code, check = WarningCode.HEIGHT_BELOW_RECEIVERS, height_below_receivers
     elif is_straight and is_unconfirmed and not known and all(receiver.geolocation.is_3d for receiver in used):

@@ -14,7 +14,7 @@ from heimdall.inference.parsing.recording import JobDataset
 from heimdall.inference.quality.evidence import Evidence
 from heimdall.inference.quality.signal_warnings import about_fault, causes_of_no_signal, clock_offsets, refused_loops
 from heimdall.numerics.arrival.searching.faults import Fault
-from heimdall.numerics.geo.sites import LARGEST_SITE_M, UNAMBIGUOUS_RECEIVERS, count_sites, describe_sites, shared_sites
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, LARGEST_SITE_M, count_sites, describe_sites, shared_sites
 
 _CHECK_STAMPS: Final = "Check the timestamps' unit, and the receivers' clocks and positions"
 
@@ -49,7 +49,7 @@ def require_meaningful_arrivals(evidence: Evidence) -> None:
 
 def _require_common_signal(evidence: Evidence) -> None:
     heard = evidence.measured.heard
-    if sum(heard) >= min(UNAMBIGUOUS_RECEIVERS, len(heard)):
+    if sum(heard) >= min(FEWEST_RECEIVERS, len(heard)):
         return
     deaf = evidence.names(map(not_, heard))
     if evidence.job.arrivals is not None:
@@ -83,7 +83,7 @@ def _require_distinct_recordings(evidence: Evidence) -> None:
     """Nothing tells which receiver made a recording that several have, so none of them counts."""
     heard = evidence.measured.heard
     copies = sum(heard[index] for index in evidence.measured.having(Fault.IDENTICAL))
-    if copies and sum(heard) - copies < UNAMBIGUOUS_RECEIVERS:
+    if copies and sum(heard) - copies < FEWEST_RECEIVERS:
         raise ReceiverMismatch(f"{about_fault(Fault.IDENTICAL, evidence)}. Too few other receivers detect the signal")
 
 
@@ -91,7 +91,7 @@ def _require_confirmed_loop(evidence: Evidence) -> None:
     """Quiet receivers of one make share a periodic pattern, whose delays fit some position. A fourth would not."""
     if cause := about_fault(Fault.LOOP_WITHOUT_DELAY, evidence):
         raise NoCommonSignal(cause)
-    if evidence.measured.having(Fault.LOOPED) and sum(evidence.used) <= UNAMBIGUOUS_RECEIVERS:
+    if evidence.measured.having(Fault.LOOPED) and sum(evidence.used) <= FEWEST_RECEIVERS:
         raise NoCommonSignal(
             f"{about_fault(Fault.LOOPED, evidence)}. Three receivers cannot tell that from their own periodic "
             "interference, or from a wrong clock: add a fourth receiver, or send a signal that does not repeat"
@@ -103,7 +103,7 @@ def _require_sites(evidence: Evidence) -> None:
     heard = tuple(compress(evidence.receivers, evidence.measured.heard))
     shared = shared_sites(heard)
     sites = count_sites(len(heard), shared)
-    if sites < (needed := min(UNAMBIGUOUS_RECEIVERS, evidence.model.contract.receivers.min_present)):
+    if sites < (needed := min(FEWEST_RECEIVERS, evidence.model.contract.receivers.min_present)):
         raise ReceiverMismatch(
             f"{describe_sites(heard, shared)}. The model needs receivers at {needed} sites, "
             f"but the job has {sites}. Check the receivers' positions. Receivers within {LARGEST_SITE_M:g} m of "

@@ -6,7 +6,7 @@ from typing import Final
 from heimdall.inference.quality.evidence import Evidence
 from heimdall.numerics.arrival.searching.faults import Fault
 from heimdall.numerics.arrival.searching.measurement.fading import Company
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.warnings import WarningCode
 
 _LOOP: Final = "{names} share a signal that repeats every {period_us:,g} µs"
@@ -126,7 +126,7 @@ def signal_warnings(evidence: Evidence) -> Iterator[tuple[WarningCode, str]]:
         if looped := about_fault(Fault.LOOPED, evidence):
             yield WarningCode.LOOPED_SIGNAL, f"{looped}. {_CONFIRM_LOOP}"
         # The sigmas of ambiguous arrivals are wide, which is enough if the others can check the fix.
-        can_be_checked = sum(measured.heard) - len(measured.having(Fault.AMBIGUOUS)) > UNAMBIGUOUS_RECEIVERS
+        can_be_checked = sum(measured.heard) - len(measured.having(Fault.AMBIGUOUS)) > FEWEST_RECEIVERS
         if not can_be_checked and (ambiguous := about_fault(Fault.AMBIGUOUS, evidence)):
             yield WarningCode.AMBIGUOUS_DELAY, ambiguous
     if jump := signal.jump:

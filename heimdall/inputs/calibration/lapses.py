@@ -12,7 +12,7 @@ from heimdall.inputs.job.iq import sample_bytes
 from heimdall.inputs.job.omissions import InputReport
 from heimdall.inputs.receivers.clock import Clock
 from heimdall.inputs.receivers.listed import clock_of
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.streamed import StreamedSamples
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import Arrivals
@@ -70,7 +70,7 @@ def _sorted_out(readings: Iterable[tuple[Receiver, Clock | None, float]]) -> tup
             lapsed.append(IgnoredReceiver(id=receiver.id, reason=str(error)))
         else:
             rows.append(row)
-    return rows, tuple(lapsed) if len(rows) >= UNAMBIGUOUS_RECEIVERS else ()
+    return rows, tuple(lapsed) if len(rows) >= FEWEST_RECEIVERS else ()
 
 
 def _channels(capture: Capture, rows: list[int]) -> CaptureSamples:

@@ -28,7 +28,7 @@ from heimdall.inputs.receivers.assumptions import Assumptions
 from heimdall.inputs.receivers.listed import clock_of
 from heimdall.inputs.text.instants import write_instant
 from heimdall.numerics.geo.rounding import rounded_starts, start_steps_ns
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.streamed import StreamedSamples
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
@@ -297,7 +297,7 @@ def _with_a_clock(streams: Sequence[Stream]) -> tuple[list[Stream], list[Ignored
     some_exact = any(has_exact_time(capture) for stream in streams for capture in stream)
     faults = [_clock_fault(stream, some_exact=some_exact) for stream in streams]
     faulty = [(stream[0], fault) for stream, fault in zip(streams, faults, strict=True) if fault]
-    if faulty and len(streams) - len(faulty) < UNAMBIGUOUS_RECEIVERS:
+    if faulty and len(streams) - len(faulty) < FEWEST_RECEIVERS:
         first, fault = faulty[0]
         rest = "Without this recording, too few receivers remain"
         if len(faulty) > 1:
@@ -355,7 +355,7 @@ def _largest_group(
                     group[index] = capture
         best = max(best, group, key=len)
     kept = [list(streams[index]) for index in best]
-    if len(best) < UNAMBIGUOUS_RECEIVERS or not any(common_band(span.streams) for span in spans_of_all(kept)):
+    if len(best) < FEWEST_RECEIVERS or not any(common_band(span.streams) for span in spans_of_all(kept)):
         if overlaps:
             raise CaptureError(
                 f"{title}: the streams are tuned to different frequencies, and their bands do not overlap: "

@@ -25,7 +25,7 @@ from heimdall.inputs.files.sidecars import is_file
 from heimdall.inputs.receivers.listed import clock_of, names_of
 from heimdall.inputs.receivers.names import named_in
 from heimdall.inputs.text.instants import write_instant
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import MAX_CHANNELS
 
@@ -62,7 +62,7 @@ def open_as_scene(paths: Sequence[Path], options: ReadOptions, *, may_skip: bool
     if not (files and errors):
         return _scene(paths, files, options)
     # If files are matched with receivers by their order, a gap would shift them.
-    if len(files) < UNAMBIGUOUS_RECEIVERS or (options.receivers and not any(_named(files, options.receivers))):
+    if len(files) < FEWEST_RECEIVERS or (options.receivers and not any(_named(files, options.receivers))):
         raise errors[0]
     spans = _scene(paths, files, options)
     return [replace(spans[0], notes=(*spans[0].notes, *map(unreadable, errors))), *spans[1:]] if spans else []
@@ -89,7 +89,7 @@ def open_together(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
     advice = "give one single-channel file for each of at least two receivers"
     if not options.receivers:
         advice = (
-            f"without a receiver table, they must be single-channel files that state at least {UNAMBIGUOUS_RECEIVERS} "
+            f"without a receiver table, they must be single-channel files that state at least {FEWEST_RECEIVERS} "
             'positions and overlap in time. Give a table with heimdall.ReadOptions(receivers="receivers.csv")'
         )
     raise CaptureError(f"{', '.join(path.name for path in paths)}: these files cannot be combined: {advice}")
@@ -164,7 +164,7 @@ def _refuse_repeats(paths: Sequence[Path], files: Sequence[_Captures]) -> None:
         if (first := seen.setdefault((status.st_dev, status.st_ino), capture)) is not capture:
             raise CaptureError(f"{first.files[0]} and {capture.files[0]} are the same file; {_OWN_FILE}")
     repeated = [str(path) for path, count in Counter(paths).items() if count > 1]
-    if repeated and len(files) < UNAMBIGUOUS_RECEIVERS:
+    if repeated and len(files) < FEWEST_RECEIVERS:
         raise CaptureError(f"{', '.join(repeated)}: the same file is given twice; {_OWN_FILE}")
 
 
@@ -209,7 +209,7 @@ def _lacks_only_receivers(named: Sequence[Receiver | None], receivers: Sequence[
     This is allowed if enough other files have an entry and the table contains clock calibration. Such a table may omit
     the receivers that could not be calibrated.
     """
-    return _count(named) >= UNAMBIGUOUS_RECEIVERS and any(map(clock_of, receivers))
+    return _count(named) >= FEWEST_RECEIVERS and any(map(clock_of, receivers))
 
 
 def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]:
@@ -246,9 +246,9 @@ def _by_own_positions(files: Sequence[_Captures], options: ReadOptions) -> list[
     if not all(captures[0].receivers for captures in files):
         return []
     positions = {captures[0].receivers[0].geolocation for captures in files}
-    if not UNAMBIGUOUS_RECEIVERS <= len(positions) <= MAX_CHANNELS:
+    if not FEWEST_RECEIVERS <= len(positions) <= MAX_CHANNELS:
         return []
-    if (at_once := _most_at_once(files)) < UNAMBIGUOUS_RECEIVERS:
+    if (at_once := _most_at_once(files)) < FEWEST_RECEIVERS:
         if at_once > 1 and _is_mistimed(files):
             raise no_common_time(_title(files), files)
         return []
@@ -261,7 +261,7 @@ def _is_mistimed(files: Sequence[_Captures]) -> bool:
     if any(capture.start_ns is None for captures in files for capture in captures):
         return False
     first, *others = (captures[0] for captures in files)
-    return len(files) == UNAMBIGUOUS_RECEIVERS or all(
+    return len(files) == FEWEST_RECEIVERS or all(
         overlap(first, other) or other_time_scale(first, other) for other in others
     )
 

@@ -27,7 +27,7 @@ from heimdall.inputs.files.reading import CHOOSE_PART, Loaded, ReadOptions, Wind
 from heimdall.inputs.files.windows import Stretch
 from heimdall.inputs.job.capture import Capture, with_time_sigma
 from heimdall.inputs.job.iq import CF32_BYTES, sample_bytes
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
@@ -231,7 +231,7 @@ def _read(source: Source, start_s: float, rate: float, count: int, shift_hz: flo
 
 def _is_timed(receivers: Sequence[Receiver], default_sigma_ns: float | None = None) -> bool:
     stated = default_sigma_ns is not None or all(receiver.time_sigma_ns is not None for receiver in receivers)
-    return stated and len(receivers) >= UNAMBIGUOUS_RECEIVERS
+    return stated and len(receivers) >= FEWEST_RECEIVERS
 
 
 def _stated_band(source: Source) -> tuple[float, float] | None:

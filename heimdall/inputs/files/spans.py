@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from heimdall.inputs.files.recording import StoredCapture
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.time import NANOSECONDS
 
 STUB_SHARE: Final = 0.25
@@ -83,7 +83,7 @@ def spans_of_all(streams: Sequence[Stream]) -> list[Span]:
 def further_spans(streams: Sequence[Stream], taken: Sequence[Span]) -> Iterator[Span]:
     """Yield the time spans in which at least three receivers record a common band, excluding the spans in `taken`."""
     queues = [deque(own) for own in rests_of(streams, taken)]
-    while len(queues := [queue for queue in queues if queue]) >= UNAMBIGUOUS_RECEIVERS:
+    while len(queues := [queue for queue in queues if queue]) >= FEWEST_RECEIVERS:
         # The part that ends first can only overlap the first part of each other stream.
         earliest = min(queues, key=lambda queue: queue[0].end_ns)
         first, members = earliest[0], list[deque[Rest]]()
@@ -93,7 +93,7 @@ def further_spans(streams: Sequence[Stream], taken: Sequence[Span]) -> Iterator[
                 members.append(queue)
         parts = [member[0] for member in members]
         span = Span(max(part.start_ns for part in parts), first.end_ns, tuple(part.capture for part in parts))
-        if len(members) < UNAMBIGUOUS_RECEIVERS or not _holds_a_sample(span):
+        if len(members) < FEWEST_RECEIVERS or not _holds_a_sample(span):
             earliest.popleft()
             continue
         yield span

@@ -15,7 +15,7 @@ from heimdall.inputs.kiwi.protocol import Block, Dialogue, ReceiverLost, Status
 from heimdall.inputs.kiwi.takes import MOST_APART_S, Takes, after_s
 from heimdall.inputs.receivers.listed import receiver
 from heimdall.numerics.geo.paths import path_length_m
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.time import NANOSECONDS
 
 _STEPS_OF_START: Final = 3
@@ -115,7 +115,7 @@ class Recorder:
 
     async def _leave_out(self, kiwi: _Kiwi, reason: str) -> None:
         self._warn(f"{kiwi} is left out: {reason}")
-        if len(self._kiwis) <= UNAMBIGUOUS_RECEIVERS:  # It stays listed, so that what it has recorded is kept.
+        if len(self._kiwis) <= FEWEST_RECEIVERS:  # It stays listed, so that what it has recorded is kept.
             raise TooFewReceivers("fewer than three receivers are left")
         self._kiwis.remove(kiwi)
         if kiwi.connection:
@@ -176,7 +176,7 @@ class Recorder:
         finally:
             taken = {kiwi: kiwi.takes.take(start_ns, duration_s) for kiwi in self._kiwis}
             useful = {kiwi: blocks for kiwi, blocks in taken.items() if len(blocks) > 1}
-            if len(useful) >= UNAMBIGUOUS_RECEIVERS:
+            if len(useful) >= FEWEST_RECEIVERS:
                 self._written([self._store(kiwi, blocks, began_s) for kiwi, blocks in useful.items()])
 
     async def _receive(self, kiwi: _Kiwi, start_ns: int) -> None:

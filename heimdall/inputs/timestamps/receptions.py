@@ -7,7 +7,7 @@ from typing import Any, Final
 from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
-from heimdall.numerics.geo.sites import well_placed
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, well_placed
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.sigmf import MAX_CHANNELS
@@ -19,8 +19,6 @@ Reception = dict[str, Any]
 Validating a whole job from dicts is twice as fast as creating each `Arrival` separately.
 """
 
-FEWEST_STAMPS: Final = 3
-"""Minimum number of timestamps for a fix. The unknowns are two coordinates and the time of transmission."""
 MOST_ROWS: Final = 256
 """Maximum number of timestamps per transmission. It allows for 64 receivers with four antennas each."""
 APART_NS: Final = 10e6
@@ -46,7 +44,7 @@ def job_of(receptions: list[Reception], ignored: list[IgnoredReceiver], where: s
         receptions = _best_of_each(receptions, ignored, where)
     if len(receptions) > MAX_CHANNELS:
         receptions = _well_placed(receptions, ignored)
-    if ignored and len(receptions) < FEWEST_STAMPS:
+    if ignored and len(receptions) < FEWEST_RECEIVERS:
         raise CaptureError(ignored[0].reason)
     try:
         return Arrivals.model_validate({"receivers": receptions, **fields})

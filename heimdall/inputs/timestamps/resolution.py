@@ -12,10 +12,10 @@ import numpy as np
 
 from heimdall.errors import CaptureError
 from heimdall.inputs.timestamps.counters import FRACTIONS_BELOW_NS, Counter, Exact
-from heimdall.inputs.timestamps.receptions import FEWEST_STAMPS, Reception
+from heimdall.inputs.timestamps.receptions import Reception
 from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.numerics.geo.rounding import STEPS_PER_SIGMA
-from heimdall.numerics.geo.sites import coordinates_of
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, coordinates_of
 from heimdall.wire.job import Arrival, Arrivals
 from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.warnings import WarningCode, Warnings
@@ -266,7 +266,7 @@ def _is_no_chance(ratio: float, count: int) -> bool:
 
     Without rounding, each timestamp would be a round number with the probability 1/`ratio`.
     """
-    return count >= FEWEST_STAMPS and ratio**-count < _BY_CHANCE
+    return count >= FEWEST_RECEIVERS and ratio**-count < _BY_CHANCE
 
 
 def _is_float(stamp: Decimal) -> bool:
@@ -304,7 +304,7 @@ def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, listed: Listed
     Raises:
         CaptureError: the timestamps are also plausible Unix times in the larger unit, which confirms the mistake.
     """
-    judged = [stamps for stamps in sample if len(stamps) >= FEWEST_STAMPS]
+    judged = [stamps for stamps in sample if len(stamps) >= FEWEST_RECEIVERS]
     if counter.column not in _COARSER_UNITS or not judged:
         return None
     unit_ns = float(counter.unit_ns) * _NEXT_UNIT

@@ -19,8 +19,9 @@ from heimdall.inputs.job.transmission import Transmission
 from heimdall.inputs.receivers.assumptions import Assumptions, overridden_m
 from heimdall.inputs.timestamps.dates import unless_placeholder
 from heimdall.inputs.timestamps.network import Network
-from heimdall.inputs.timestamps.receptions import FEWEST_STAMPS, MOST_ROWS, Reception, job_of
+from heimdall.inputs.timestamps.receptions import MOST_ROWS, Reception, job_of
 from heimdall.inputs.timestamps.rows import Given
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import IgnoredReceiver
@@ -167,7 +168,7 @@ class JsonReader:
             raise CaptureError(f"{where}: more than {MOST_ROWS} receptions")
         ghosts = _ghosts(uplink.gateways)
         receptions, lacking = self._receptions([gateway for gateway in uplink.gateways if gateway not in ghosts])
-        if uplink.is_relayed or len({reception["id"] for reception in receptions}) < FEWEST_STAMPS:
+        if uplink.is_relayed or len({reception["id"] for reception in receptions}) < FEWEST_RECEIVERS:
             self._skip(uplink, list(lacking.values()), where)
             return None
         time_ns = unless_placeholder(_instant_ns(uplink.time))
@@ -259,7 +260,7 @@ class JsonReader:
         why = _FEW_GATEWAYS
         if uplink.is_relayed or (lacking and set(lacking) == {_OF_RELAY}):
             why = _RELAYED
-        elif lacking and len({gateway.names[0] for gateway in uplink.gateways}) >= FEWEST_STAMPS:
+        elif lacking and len({gateway.names[0] for gateway in uplink.gateways}) >= FEWEST_RECEIVERS:
             why = f"too many of their gateways have {Counter(lacking).most_common(1)[0][0]}"
         if self._count_skipped(why, where):  # Said at once, because a live stream has no end.
             logger.warning("%s: skipping this uplink and similar ones, because %s", where, why)

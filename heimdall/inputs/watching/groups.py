@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 
 _SHARED: Final = 0.25
 """Minimum overlap in time for two files to be located together, as a fraction of the shorter file.
@@ -84,7 +84,7 @@ class Group:
     @property
     def is_enough(self) -> bool:
         """Whether the group has enough receivers for a fix."""
-        return len(self.receivers) >= UNAMBIGUOUS_RECEIVERS
+        return len(self.receivers) >= FEWEST_RECEIVERS
 
     @property
     def is_closed(self) -> bool:
@@ -103,7 +103,7 @@ class Group:
         """Return the files sorted by path. Short fragments are omitted if enough receivers remain without them."""
         files = sorted(self.files.values(), key=lambda file: file.path)
         whole = [file for file in files if file.duration_ns >= _SHARED * self.longest.duration_ns]
-        return whole if len({file.receiver for file in whole}) >= UNAMBIGUOUS_RECEIVERS else files
+        return whole if len({file.receiver for file in whole}) >= FEWEST_RECEIVERS else files
 
     def fit(self, file: Delivery) -> float:
         """Return a file's fractional overlap in time with the group, or 0 if the file does not belong to it."""

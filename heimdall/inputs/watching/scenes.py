@@ -27,7 +27,7 @@ from heimdall.inputs.watching.groups import Delivery, Group, Grouper
 from heimdall.inputs.watching.journal import Journal
 from heimdall.inputs.watching.positions import TABLE, Positions, may_hold_positions
 from heimdall.inputs.watching.tasks import TaskFolders
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
@@ -191,7 +191,7 @@ class SceneWatcher:
         if not group.is_enough:
             raise CaptureError(
                 f"{_names(files)}: only {len(group.receivers)} receiver(s) delivered a file for this time and "
-                f"frequency, but a fix needs {UNAMBIGUOUS_RECEIVERS} receivers"
+                f"frequency, but a fix needs {FEWEST_RECEIVERS} receivers"
             )
         if stubs := [file for file in group.files.values() if file not in files]:
             text = f"{_names(stubs)}: left out for being much shorter than the other files of the same time"

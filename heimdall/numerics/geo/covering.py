@@ -13,12 +13,12 @@ import numpy as np
 
 from heimdall.numerics.geo.ellipse import Covariance
 from heimdall.numerics.geo.range_fit import Fits, Floats, Pair, Problem
+from heimdall.numerics.geo.sites import UNKNOWNS
 
 FAULT_COST: Final = 8.0
 """Prior cost of a fault: one wrong receiver, sigmas that are all too small, or an unstated height. That is 1 in 55."""
 _COST_95, _COST_68 = -2 * math.log(0.05), -2 * math.log(0.32)
 """The contours of the two default ellipses. The smaller must hold a position that is about as likely as the fix."""
-_UNKNOWNS: Final = 3
 _TOLERANCE: Final = 1.2
 """Squared factor by which a point may lie beyond the ellipse, because the solver's cost function differs slightly."""
 _MOST_WIDENINGS: Final = 12
@@ -139,7 +139,7 @@ def _costs(problem: Problem, fits: Fits, *, trusts_sigmas: bool) -> tuple[Floats
     if trusts_sigmas:
         return costs, np.ones(len(costs))
     # All variances may be too small by one factor, whose likeliest value is the reduced χ².
-    degrees = np.maximum(fits.believed.sum(axis=1) - _UNKNOWNS, 1.0)
+    degrees = np.maximum(fits.believed.sum(axis=1) - UNKNOWNS, 1.0)
     factors = np.maximum(fits.chi_squares / degrees, 1.0)
     if_understated = priors + FAULT_COST + degrees * np.log(factors) + fits.chi_squares / factors
     # The factor rests on a few residuals, so the contour is that of Student's t.

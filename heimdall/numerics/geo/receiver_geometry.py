@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 
 from heimdall.numerics.geo.ellipse import Covariance
 from heimdall.numerics.geo.paths import SEMI_MAJOR_AXIS_M
+from heimdall.numerics.geo.sites import UNKNOWNS
 from heimdall.numerics.geo.wgs84 import degree_lengths_m, enu_to_wgs84, geodesic_distance_m, wgs84_to_enu
 
 Floats = NDArray[np.float64]
@@ -25,8 +26,6 @@ HARMFUL_SIGMAS: Final = 1.5
 
 With a bias of this size, a 95 % ellipse contains the true position in 77 % of cases.
 """
-_UNKNOWNS: Final = 3
-"""Number of unknowns in a fix: east, north and the time of transmission."""
 _SINGULAR: Final = 1e-9
 """Relative size below which a value is treated as rounding error."""
 _TURN_DEG: Final = 360.0
@@ -73,7 +72,7 @@ def range_sigma_m(units: Pairs, covariance_m2: Covariance) -> float:
     """
     (ee, en), (_, nn) = covariance_m2
     minor_m2 = max((ee + nn) / 2 - math.hypot((ee - nn) / 2, en), 0.0)
-    if len(units) < _UNKNOWNS:
+    if len(units) < UNKNOWNS:
         return math.sqrt(minor_m2)
     ee, en, nn = _information(units)
     return math.sqrt(minor_m2 * ((ee + nn) / 2 + math.hypot((ee - nn) / 2, en)))
@@ -95,7 +94,7 @@ def dilution(units: Pairs) -> float | None:
     This is the ratio of the position's sigma to one receiver's range sigma. With the n unit vectors to the receivers as
     the rows of U, it equals sqrt(tr((Uᵀ(I - 11ᵀ/n)U)⁻¹)).
     """
-    if len(units) < _UNKNOWNS:
+    if len(units) < UNKNOWNS:
         return None
     ee, en, nn = _information(units)
     # For a 2 x 2 matrix, the trace of the inverse is trace / determinant.

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from heimdall.numerics.geo.local_frame import is_local
 from heimdall.numerics.geo.paths import METRES_PER_NS
 from heimdall.numerics.geo.receiver_geometry import HARMFUL_SIGMAS
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.geo.wgs84 import degree_lengths_m
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.text import abridged
@@ -79,7 +79,7 @@ class Rounded:
             return None
         rounding_m = max(self.sigmas_m[name] for name in names)
         if not is_inconsistent:
-            passes = min(_PASSING_SIGMAS * sigma_m / rounding_m, 1.0) ** (len(heard) - UNAMBIGUOUS_RECEIVERS)
+            passes = min(_PASSING_SIGMAS * sigma_m / rounding_m, 1.0) ** (len(heard) - FEWEST_RECEIVERS)
             if rounding_m <= HARMFUL_SIGMAS * sigma_m or passes < _UNNOTICED:
                 return None
         values, precisely = _WORDS[self.code]
@@ -168,7 +168,7 @@ def position_steps_m(places: frozenset[Point]) -> dict[Point, float]:
     last_digit_deg = _last_digit(every_deg)
     shared_deg = _step(every_deg, last_digit_deg, _COARSEST_DEG)
     # A format with significant digits gives each column its own number of decimals. It takes a network to show that.
-    is_network = len(geographic) >= UNAMBIGUOUS_RECEIVERS
+    is_network = len(geographic) >= FEWEST_RECEIVERS
     columns_deg = [_step(each, _last_digit(each) if is_network else last_digit_deg, _COARSEST_DEG) for each in columns]
     steps_m = {}
     for place, degrees in geographic.items():

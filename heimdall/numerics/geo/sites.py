@@ -16,8 +16,10 @@ from heimdall.numerics.geo.paths import METRES_PER_NS, SPEED_IN_AIR_M_S, earth_c
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.time import NANOSECONDS
 
-UNAMBIGUOUS_RECEIVERS: Final = 3
-"""Minimum number of receivers needed to determine a position in the plane."""
+UNKNOWNS: Final = 3
+"""Number of unknowns in a fix: east, north and the time of transmission."""
+FEWEST_RECEIVERS: Final = UNKNOWNS
+"""Minimum number of receivers for a fix. Each gives one time of arrival."""
 _SITE_SHARE: Final = 1e-3
 """Distance below which two receivers count as co-located, as a fraction of the longest baseline.
 

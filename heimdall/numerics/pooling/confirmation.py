@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.numerics.geo.paths import METRES_PER_NS
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS, east_north_up_m
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, east_north_up_m
 from heimdall.numerics.pooling.fit import Floats, PooledTimes
 from heimdall.wire.geo import Point
 
@@ -33,7 +33,7 @@ def usable(times: PooledTimes, places: Sequence[Point], latest: Sequence[str]) -
         latest: the receivers of the latest packet.
     """
     is_sure = (times.counts > 1) | np.array([name in latest for name in times.ids])
-    if is_sure.all() or is_sure.sum() < UNAMBIGUOUS_RECEIVERS:
+    if is_sure.all() or is_sure.sum() < FEWEST_RECEIVERS:
         return list(range(len(places)))
     sites_ns = east_north_up_m([place.coordinates for place in places], places[0].coordinates)[:, :2] / METRES_PER_NS
     sites_ns -= sites_ns[is_sure].mean(axis=0)

@@ -9,6 +9,7 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from heimdall.errors import CaptureError
+from heimdall.numerics.geo.sites import UNKNOWNS
 from heimdall.numerics.geo.wgs84 import geodesic_between, geodesic_from
 from heimdall.numerics.tracking.imm import Array, ImmFilter, Mixture, rotation
 from heimdall.wire.events import SampleResult
@@ -37,8 +38,6 @@ A 2-D Gaussian error exceeds it with probability exp(-5²/2), or in 4 of a milli
 """
 _ESTABLISHED: Final = 3
 """Number of consistent fixes that establish a track. Two define a velocity, so the third is the first check."""
-_UNKNOWNS: Final = 3
-"""Number of unknowns in a fix: east, north and transmit time. Receivers beyond this number add redundancy."""
 _DOUBT_IF_CONFIRMED: Final = 1e-5
 """Factor that lowers a fix's prior outlier probability if more receivers than necessary agree on the fix.
 
@@ -296,7 +295,7 @@ class Track:
 def _is_confirmed(result: LocalizationResult | SampleResult) -> bool:
     """Return whether a fix has redundant receivers, a consistency check, and no flag other than `stale`."""
     is_tested = result.quality is not None and result.quality.consistency is not None
-    return is_tested and len(result.receivers_used) > _UNKNOWNS and set(result.flags) <= {"stale"}
+    return is_tested and len(result.receivers_used) > UNKNOWNS and set(result.flags) <= {"stale"}
 
 
 def _speed_sigma_m_s(covariance: Array) -> float:

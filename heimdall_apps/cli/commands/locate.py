@@ -14,7 +14,7 @@ import typer
 from rich.console import Console
 
 from heimdall.client.options import DEFAULT_TIMEOUT_S, JobOptions
-from heimdall.client.steps.complete import Outcome
+from heimdall.client.steps.complete import CompletedTransmission
 from heimdall.client.steps.cut import batches_of, count_windows, track_window_s, windows_of
 from heimdall.client.steps.locate import locate_batch
 from heimdall.client.steps.pool import with_pool
@@ -262,7 +262,7 @@ class _Run:
                     searched = search.run(backend, advance, prefix)
                 outcomes += searched.outcomes
                 if searched.error:
-                    outcomes.append(Outcome(recording, searched.error))
+                    outcomes.append(CompletedTransmission(recording, searched.error))
                 else:
                     lines += [prefix + line for line in searched.summary()]
         with self._report(len(outcomes)) as report:

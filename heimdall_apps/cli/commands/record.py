@@ -12,7 +12,7 @@ from heimdall.inputs.kiwi.connection import Address
 from heimdall.inputs.kiwi.folder import Folder
 from heimdall.inputs.kiwi.recording import Plan, Recorder, TooFewReceivers
 from heimdall.inputs.text.quantities import parse_quantity
-from heimdall.numerics.geo.sites import UNAMBIGUOUS_RECEIVERS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.sigmf import MAX_CHANNELS
 from heimdall_apps.cli.console.exits import INTERRUPTED, ExitCode, command_app, error_exit, reporting_errors
 from heimdall_apps.cli.console.messages import stderr
@@ -98,6 +98,6 @@ def _addresses(texts: list[str]) -> tuple[Address, ...]:
     addresses = tuple(map(Address.parse, texts))
     if twice := [address for address in addresses if addresses.count(address) > 1]:
         raise CaptureError(f"--kiwi {twice[0]} is given twice")
-    if not UNAMBIGUOUS_RECEIVERS <= len(addresses) <= MAX_CHANNELS:
-        raise CaptureError(f"a fix needs {UNAMBIGUOUS_RECEIVERS} to {MAX_CHANNELS} receivers: give --kiwi for each")
+    if not FEWEST_RECEIVERS <= len(addresses) <= MAX_CHANNELS:
+        raise CaptureError(f"a fix needs {FEWEST_RECEIVERS} to {MAX_CHANNELS} receivers: give --kiwi for each")
     return addresses

@@ -7,7 +7,7 @@ from typing import Final, Self
 from rich.console import Console, RenderableType
 from rich.text import Text
 
-from heimdall.client.steps.complete import Outcome
+from heimdall.client.steps.complete import CompletedTransmission
 from heimdall.client.steps.write import Writer, Writing
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.output.entries import Entry, Failed, Found
@@ -52,7 +52,7 @@ class Report:
             self._writer.finish()
 
     @uninterrupted()
-    def add(self, outcomes: Sequence[Outcome]) -> None:
+    def add(self, outcomes: Sequence[CompletedTransmission]) -> None:
         """Print further results or errors, and mark their recordings as processed if a folder is being watched."""
         for outcome in outcomes:
             if outcome.error is None:

@@ -11,7 +11,7 @@ from tests.support.graphs import load
 from tests.support.runs import admitted, delivered
 from tests.unit.jobs.messages import Message, sigmf_message
 from worker.batch.admission import refuse
-from worker.batch.answers import Outcome
+from worker.batch.answers import EncodedOutcome
 
 TYPE = "application/octet-stream"
 
@@ -131,5 +131,5 @@ def test_sigmf_capture_time_overrides_the_header(version):
 
 def test_results_and_errors_have_different_content_types():
     """A result and an error (a problem details document) are sent with different content types."""
-    assert Outcome(b"", None).content_type == "application/json"
-    assert Outcome(b"", "expired").content_type == "application/problem+json"
+    assert EncodedOutcome(b"", None).content_type == "application/json"
+    assert EncodedOutcome(b"", "expired").content_type == "application/problem+json"

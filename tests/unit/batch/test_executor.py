@@ -54,9 +54,7 @@ class Queue:
 
     def positions(self, runs):
         """Return the model's raw position output for each batch item of the given inference runs."""
-        return np.array(
-            [self.outputs.samples[sample].row["position"] for filled in runs for sample in filled.run.samples]
-        )
+        return np.array([self.outputs.by_item[item].row["position"] for filled in runs for item in filled.run.items])
 
     async def waiting(self, runs):
         """Queue the given inference runs behind a single-item run that blocks the model, and return all their tasks."""
@@ -106,7 +104,7 @@ async def test_merged_run_is_reported_once_with_all_its_jobs_and_without_their_w
     version = queue.version()
     runs = [queue.run(version, QUIET) for _ in range(3)]
     for run in runs:
-        run.run.samples[0].times.decode, run.run.samples[0].times.features = 1.0, 2.0
+        run.run.items[0].times.decode, run.run.items[0].times.features = 1.0, 2.0
     tasks = [asyncio.create_task(queue.stage.run(queue.release.wait))]
     tasks += [asyncio.create_task(queue.executor.infer([run], queue.outputs)) for run in runs]
     await asyncio.sleep(0)
@@ -159,7 +157,7 @@ async def test_inference_runs_are_retried_separately_if_their_merged_call_fails(
     version = queue.version(Shape(fails_above=0.0))
     runs = [queue.run(version, QUIET), queue.run(version, QUIET, LOUD), queue.run(version, QUIET)]
     assert await queue.infer(*runs) == [4, 1, 2, 1, 1, 1]
-    found = [queue.outputs.samples[sample] for filled in runs for sample in filled.run.samples]
+    found = [queue.outputs.by_item[item] for filled in runs for item in filled.run.items]
     assert [isinstance(output, InferenceFailed) for output in found] == [False, False, True, False]
 
 

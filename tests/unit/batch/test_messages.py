@@ -11,7 +11,7 @@ from tests.support.runs import delivered
 from tests.unit.jobs.messages import Message
 from worker.batch import messages
 from worker.batch.admission import refuse
-from worker.batch.answers import Outcome, error_answer, stored_answer
+from worker.batch.answers import EncodedOutcome, error_answer, stored_answer
 from worker.batch.messages import diagnostic_headers, event_publications, is_dead, reply
 
 REPLAYED = {
@@ -24,7 +24,7 @@ REPLAYED = {
     "sigmf": "{}",
 }
 FRAME_MAX = 131_072
-RESULT = Outcome(b'{"job_id":"job-1"}', None)
+RESULT = EncodedOutcome(b'{"job_id":"job-1"}', None)
 
 
 def job_of(error=None, outcome=None, **message):
@@ -150,7 +150,7 @@ def test_dead_letter_keeps_the_original_compressed_body(encoding):
 
 def test_stored_error_with_an_unknown_code_is_not_dead_lettered():
     """A redelivered job is not dead-lettered if its stored error has an unknown code from another release."""
-    assert not is_dead(job_of(outcome=Outcome(b"{}", "later", fresh=False), redelivered=True))
+    assert not is_dead(job_of(outcome=EncodedOutcome(b"{}", "later", fresh=False), redelivered=True))
 
 
 def test_dead_letter_includes_an_invalid_job_id():

@@ -43,8 +43,8 @@ def planned(version, *windows, cached=0, **limits):
     """Plan one job per window count, and return (job count, run sizes, is large) for each group."""
     window = {"sample_start": 0, "sample_count": 200}
     jobs = admitted(version, *(sigmf_message(info={"heimdall:samples": [window] * count}) for count in windows))
-    groups = plan(jobs, jobs[0].samples[:cached], ComputeLimits(4, **limits))
-    return [(len(group.jobs), [len(run.samples) for run in group.runs], group.large) for group in groups]
+    groups = plan(jobs, jobs[0].items[:cached], ComputeLimits(4, **limits))
+    return [(len(group.jobs), [len(run.items) for run in group.runs], group.large) for group in groups]
 
 
 def test_small_jobs_share_inference_runs_and_large_jobs_get_their_own(version):

@@ -348,8 +348,8 @@ def test_batch_item_whose_features_overflow_is_excluded_from_inference(version):
     """A batch item whose features overflow gets the error `non_finite_iq`. The other item still reaches the model."""
     loud = np.full(256, 1e30, "<c8").tobytes()
     (run,) = filled_runs(admitted(version, sigmf_message(1, body=loud), sigmf_message(1, message_id="b")))
-    assert [sample.job.job_id for sample in run.without_errors().samples] == ["b"]
-    assert run.errors[run.samples[0]].code is ErrorCode.NON_FINITE_IQ
+    assert [item.job.job_id for item in run.without_errors().items] == ["b"]
+    assert run.errors[run.items[0]].code is ErrorCode.NON_FINITE_IQ
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
@@ -360,7 +360,7 @@ def test_batched_features_equal_individually_computed_features(version):
     messages = [sigmf_message(2 if i == 7 else 1, seed=i, message_id=f"j{i}", **bodies.get(i, {})) for i in range(10)]
     jobs = admitted(version, *messages)
     (run,) = filled_runs(jobs, 16)
-    assert {(sample.job.job_id, error.code) for sample, error in run.errors.items()} == {
+    assert {(item.job.job_id, error.code) for item, error in run.errors.items()} == {
         (f"j{i}", ErrorCode.NON_FINITE_IQ) for i in bodies
     }
     sound, tensors = [job for i, job in enumerate(jobs) if i not in bodies], run.without_errors().tensors

@@ -64,7 +64,7 @@ async def desk():
 
 
 def job(version, error=None, first_attempt=None):
-    """Build a job with one sample."""
+    """Build a job with one item."""
     return ComputedJob(SimpleNamespace(version=version, first_attempt=first_attempt), [error], error)
 
 

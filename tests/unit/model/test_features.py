@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from heimdall.errors.jobs import NonFiniteIq
 from heimdall.inference.contract.document import ModelContract
-from heimdall.inference.features.receiver_rows import Item, ReceiverRows
+from heimdall.inference.features.receiver_rows import AssignedCapture, ReceiverRows
 from heimdall.inference.features.tensors import FeaturePlan, row_digest
 from heimdall.inference.parsing.recording import IqCapture
 from heimdall.numerics.geo.wgs84 import wgs84_to_enu
@@ -38,7 +38,7 @@ def iq_of(seed, channels, n=512):
 def item_of(samples, channels=(0, 1, -1), *, origin=None, receivers=None, frequency=None, rate=RATE, level="dbfs"):
     """Build a batch item. `channels` gives the channel for each tensor row, or -1 for an empty row."""
     named = receivers_of(len(samples)) if receivers is None else receivers
-    return Item(IqCapture(samples, rate, frequency, named, False, level), ReceiverRows(channels, (), origin))
+    return AssignedCapture(IqCapture(samples, rate, frequency, named, False, level), ReceiverRows(channels, (), origin))
 
 
 def filled(plan, *items):

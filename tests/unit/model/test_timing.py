@@ -8,7 +8,7 @@ from pydantic import ValidationError
 
 from heimdall.errors.jobs import JobError, ReceiverMismatch, SampleRateMismatch, TooFewSamples
 from heimdall.inference.contract.document import ModelContract
-from heimdall.inference.features.receiver_rows import Item, ReceiverRows
+from heimdall.inference.features.receiver_rows import AssignedCapture, ReceiverRows
 from heimdall.inference.features.tensors import FeaturePlan
 from heimdall.inference.model.admission import Admission
 from heimdall.inference.parsing.recording import IqCapture, JobDataset
@@ -73,7 +73,7 @@ def columns(
 ) -> dict[str, np.ndarray]:
     """Compute the arrival-time columns, and return each as an array over receivers, keyed by name."""
     plan = FeaturePlan(contract)
-    item = Item(IqCapture(iq, RATE_HZ, None, named, clipped=False), ReceiverRows(assigned, (), (45.0, 7.0)))
+    item = AssignedCapture(IqCapture(iq, RATE_HZ, None, named, clipped=False), ReceiverRows(assigned, (), (45.0, 7.0)))
     tensors = plan.allocate(1, iq.shape[1])
     plan.fill(tensors, 0, item)
     return dict(zip(COLUMNS, tensors["x"][0].T, strict=True))
@@ -103,7 +103,7 @@ def test_arrival_features_are_bit_identical_in_any_batch() -> None:
     """Two items give the same tensors whether they are processed together or separately."""
     plan = FeaturePlan(ModelContract.model_validate(document({"time_sigma_ns": 100, "max_offset_hz": 60})))
     items = [
-        Item(
+        AssignedCapture(
             IqCapture(scene(seed, 3).iq, RATE_HZ, None, receivers(3), clipped=False),
             ReceiverRows((0, 1, 2, -1), (), (45, 7)),
         )

@@ -118,7 +118,7 @@ def test_short_captures_are_batched_from_a_list_but_not_from_an_iterator(monkeyp
     locator, sizes, compute = heimdall.Locator(), [], Run.compute
 
     def counting_compute(run):
-        sizes.append(len(run.samples))
+        sizes.append(len(run.items))
         return compute(run)
 
     monkeypatch.setattr(Run, "compute", counting_compute)

@@ -10,7 +10,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from heimdall.errors.jobs import CrashesWorker, InferenceFailed, JobError, NoCommonSignal, NonFiniteIq
-from heimdall.inference.fixes import LocatedSample
+from heimdall.inference.fixes import LocatedItem
 from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, hand_over
 from worker.batch.answers import ComputedJob
 from worker.batch.fallback.verdict import CanaryWatch
@@ -43,7 +43,7 @@ class CanaryRunner(Runner):
     """Runs the canary model for one micro-batch, in a separate thread so that it cannot block other inference.
 
     Attributes:
-        timeout: the error shared by all samples on which the canary timed out, or None if it has not timed out.
+        timeout: the error shared by all items on which the canary timed out, or None if it has not timed out.
     """
 
     def __init__(self, stage: TimeLimitedStage, production: ModelVersion, timeout_s: float) -> None:
@@ -105,7 +105,7 @@ class Canary:
     def judge(self, version: ModelVersion, jobs: Sequence[ComputedJob], runner: CanaryRunner | None = None) -> None:
         """Record the canary's failures in a batch. Roll the canary back if it crashed, timed out or fails too often.
 
-        Samples that the production model cannot locate either are not counted.
+        Items that the production model cannot locate either are not counted.
         """
         handed_over = [computed for computed in jobs if computed.job.first_attempt is not None]
         answered = [computed for computed in jobs if computed.job.version is version]
@@ -179,7 +179,7 @@ class CanaryFallback:
         """Count the canary's failures among completed jobs, and roll it back if they are too many."""
         self._canary.judge(self.version, jobs, self.runner)
 
-    def _hand_over(self, job: AdmittedJob, results: Sequence[LocatedSample | JobError]) -> AdmittedJob | RefusedJob:
+    def _hand_over(self, job: AdmittedJob, results: Sequence[LocatedItem | JobError]) -> AdmittedJob | RefusedJob:
         return hand_over(job, results, self._production, self._rules)
 
 
@@ -188,7 +188,7 @@ def is_timeout(error: JobError) -> bool:
     return isinstance(error, InferenceFailed) and error.detail.endswith(_TIMEOUT_SETTING)
 
 
-def counts_as_failure(error: JobError, production: ModelVersion, fix: LocatedSample) -> bool:
+def counts_as_failure(error: JobError, production: ModelVersion, fix: LocatedItem) -> bool:
     """Return whether another version's error on a batch item is its fault, given that production found `fix`.
 
     A "no usable signal" error counts only if the production model also checked for a signal and found one. Some models
@@ -201,7 +201,7 @@ def counts_as_failure(error: JobError, production: ModelVersion, fix: LocatedSam
     return (contract.needs_arrivals or checks_input) and "unfamiliar" not in fix.flags
 
 
-def _rescued(computed: ComputedJob) -> list[tuple[JobError, LocatedSample]]:
+def _rescued(computed: ComputedJob) -> list[tuple[JobError, LocatedItem]]:
     """Return the canary's error and production's fix for each item of a job on which only the canary failed."""
     if computed.job.first_attempt is None or computed.error is not None:
         return []

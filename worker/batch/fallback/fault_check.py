@@ -10,7 +10,7 @@ import structlog
 
 from heimdall.errors import ModelRejected
 from heimdall.errors.jobs import InferenceFailed
-from heimdall.inference.fixes import LocatedSample
+from heimdall.inference.fixes import LocatedItem
 from heimdall.inference.model.loading import check_golden
 from worker.batch.answers import ComputedJob
 from worker.batch.fallback.recompute import locate_each
@@ -64,7 +64,7 @@ class FaultCheck:
                 return False, "its golden vectors pass, and no previous version can take over"
             answers = await stage.run(partial(locate_each, failed, previous, self._limits))
         located = [
-            isinstance(answer, LocatedSample) and "unfamiliar" not in answer.flags
+            isinstance(answer, LocatedItem) and "unfamiliar" not in answer.flags
             for job, job_answers in zip(failed, answers, strict=True)
             for result, answer in zip(job.results, job_answers, strict=True)
             if isinstance(result, InferenceFailed)

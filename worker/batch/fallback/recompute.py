@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from heimdall.errors.jobs import InferenceFailed, JobError
-from heimdall.inference.fixes import LocatedSample, RawOutput
-from heimdall.inference.runs import Run, Sample
+from heimdall.inference.fixes import LocatedItem, RawOutput
+from heimdall.inference.runs import Item, Run
 from worker.batch.admission import AdmissionRules, AdmittedJob, readmit
 from worker.batch.answers import ComputedJob, read_outputs
 from worker.batch.plan import ComputeLimits, PlannedRun, plan
@@ -13,11 +13,11 @@ from worker.rollout.versions import ModelVersion
 
 def _locate_together(
     jobs: Sequence[ComputedJob], version: ModelVersion, limits: ComputeLimits
-) -> list[Sequence[LocatedSample | JobError]]:
+) -> list[Sequence[LocatedItem | JobError]]:
     """Return each job's results on the given version. Raise `RuntimeError` if inference fails."""
     readmitted = [readmit(original.job, version, AdmissionRules(max_overlap=limits.max_overlap)) for original in jobs]
     admitted = [job for job in readmitted if isinstance(job, AdmittedJob)]
-    outputs: dict[Sample, RawOutput | Exception] = {}
+    outputs: dict[Item, RawOutput | Exception] = {}
     for group in plan(admitted, (), limits):
         outputs.update(group.oversized)
         for planned in group.runs:
@@ -31,7 +31,7 @@ def _locate_together(
 
 def locate_each(
     jobs: Sequence[ComputedJob], version: ModelVersion, limits: ComputeLimits
-) -> list[Sequence[LocatedSample | JobError]]:
+) -> list[Sequence[LocatedItem | JobError]]:
     """Return each job's results on the given version.
 
     A failed batch is retried job by job, so that one bad job does not fail the rest.
@@ -44,8 +44,8 @@ def locate_each(
         return [results for job in jobs for results in locate_each([job], version, limits)]
 
 
-def _compute(planned: PlannedRun) -> dict[Sample, RawOutput | Exception]:
-    run = Run.allocate(planned.version.model, planned.samples)
-    run.fill(range(len(run.samples)))
+def _compute(planned: PlannedRun) -> dict[Item, RawOutput | Exception]:
+    run = Run.allocate(planned.version.model, planned.items)
+    run.fill(range(len(run.items)))
     filled = run.without_errors()
-    return {**run.errors, **dict(zip(filled.samples, filled.compute() if filled.samples else (), strict=True))}
+    return {**run.errors, **dict(zip(filled.items, filled.compute() if filled.items else (), strict=True))}

@@ -25,7 +25,7 @@ class ProgressTimes:
     background: float
 
 
-class MicroBatcher[Item]:
+class MicroBatcher[Job]:
     """A queue that groups items into micro-batches and runs them.
 
     `put` never blocks and never raises. Exceptions of `run_batch` go to `on_crash`, and the batcher continues.
@@ -39,12 +39,12 @@ class MicroBatcher[Item]:
     def __init__(
         self,
         policy: BatchPolicy,
-        run_batch: Callable[[list[Item], Batch[Item]], Awaitable[None]],
+        run_batch: Callable[[list[Job], Batch[Job]], Awaitable[None]],
         *,
         on_crash: Callable[[BaseException], None],
     ) -> None:
         self._wake = asyncio.Event()
-        self._scheduler: Scheduler[Item] = Scheduler(policy, self._wake.set)
+        self._scheduler: Scheduler[Job] = Scheduler(policy, self._wake.set)
         self._run_batch = run_batch
         self._on_crash = on_crash
         self._tasks: set[asyncio.Task[None]] = set()
@@ -53,7 +53,7 @@ class MicroBatcher[Item]:
         self.busy_since = self._active_at
         """When an item last arrived at an idle batcher."""
 
-    def put(self, ticket: Ticket[Item]) -> None:
+    def put(self, ticket: Ticket[Job]) -> None:
         """Queue an item for a later batch."""
         if self.idle:
             self._active_at = self.busy_since = time.monotonic()
@@ -116,14 +116,14 @@ class MicroBatcher[Item]:
         """Cancel the running batches, and wait until they have ended."""
         await cancel_all(set(self._tasks), _CANCEL_AGAIN_S)
 
-    def withdraw(self, which: Callable[[Item], bool] = lambda _: True) -> list[Item]:
+    def withdraw(self, which: Callable[[Job], bool] = lambda _: True) -> list[Job]:
         """Remove and return waiting items, by default all of them."""
         withdrawn = [ticket.item for ticket in self._scheduler if which(ticket.item)]
         self._scheduler.keep(lambda ticket: not which(ticket.item))
         self._wake.set()
         return withdrawn
 
-    def _start(self, batch: Batch[Item]) -> None:
+    def _start(self, batch: Batch[Job]) -> None:
         def on_done(ended: asyncio.Task[None]) -> None:
             self._active_at = time.monotonic()
             batch.lane.end(batch, self._active_at)
@@ -134,7 +134,7 @@ class MicroBatcher[Item]:
         self._tasks.add(task)
         task.add_done_callback(on_done)
 
-    async def _run_guarded(self, batch: Batch[Item]) -> None:
+    async def _run_guarded(self, batch: Batch[Job]) -> None:
         try:
             await self._run_batch([ticket.item for ticket in batch.tickets], batch)
         except Exception as error:  # A failed batch must not stop the others.

@@ -75,7 +75,7 @@ _DEADLINE: Final = attrgetter("deadline")
 
 
 @dataclass(eq=False, slots=True)
-class Ticket[Item]:
+class Ticket[Job]:
     """What the scheduler knows about a job.
 
     Attributes:
@@ -85,7 +85,7 @@ class Ticket[Item]:
         deadline: after this time, the job is rejected instead of computed.
     """
 
-    item: Item
+    item: Job
     arrival: float
     size: int = 0
     urgent: bool = False
@@ -95,7 +95,7 @@ class Ticket[Item]:
 
 
 @dataclass(eq=False, slots=True)
-class Batch[Item]:
+class Batch[Job]:
     """Jobs that run together. They report their progress here, so that later batches can start before they end.
 
     Attributes:
@@ -103,8 +103,8 @@ class Batch[Item]:
         computed_at: when it last computed a job.
     """
 
-    tickets: Sequence[Ticket[Item]]
-    lane: Lane[Item]
+    tickets: Sequence[Ticket[Job]]
+    lane: Lane[Job]
     started: float
     jobs_left: int
     computed_at: float | None = None
@@ -146,7 +146,7 @@ class Batch[Item]:
 
 
 @dataclass(eq=False)
-class Lane[Item]:
+class Lane[Job]:
     """The running batches of one priority. Subclasses hold the waiting jobs.
 
     Attributes:
@@ -162,9 +162,9 @@ class Lane[Item]:
     policy: BatchPolicy
     on_room: Callable[[], None] = lambda: None
     cost: CostModel = field(default_factory=CostModel)
-    running: list[Batch[Item]] = field(default_factory=list)
-    background: list[Batch[Item]] = field(default_factory=list)
-    in_features: Batch[Item] | None = None
+    running: list[Batch[Job]] = field(default_factory=list)
+    background: list[Batch[Job]] = field(default_factory=list)
+    in_features: Batch[Job] | None = None
     progress_at: float = -math.inf
     computed_at: float = -math.inf
     replies_s: deque[float] = field(default_factory=lambda: deque([0.0], maxlen=_REPLIES))
@@ -175,7 +175,7 @@ class Lane[Item]:
         return self.in_features is None and len(self.running) < self.policy.max_in_flight
 
     @property
-    def computing(self) -> list[Batch[Item]]:
+    def computing(self) -> list[Batch[Job]]:
         """The running batches that have jobs left to compute."""
         return [batch for batch in self.running if batch.jobs_left]
 
@@ -184,7 +184,7 @@ class Lane[Item]:
         """The time that the running batches are expected to compute."""
         return sum(self.cost.seconds(batch.jobs_left) for batch in self.computing)
 
-    def start(self, tickets: Sequence[Ticket[Item]], now: float) -> Batch[Item]:
+    def start(self, tickets: Sequence[Ticket[Job]], now: float) -> Batch[Job]:
         """Record that these jobs start as a batch."""
         batch = Batch(tickets, self, now, jobs_left=sum(ticket.deadline >= now for ticket in tickets))
         if not self.running and not self.background:
@@ -193,7 +193,7 @@ class Lane[Item]:
         self.in_features = batch
         return batch
 
-    def end(self, batch: Batch[Item], now: float) -> None:
+    def end(self, batch: Batch[Job], now: float) -> None:
         """Record that a batch has ended."""
         batch.free_features_stage()
         if not self.running or batch is self.running[0]:  # Other batches may pass one that hangs.
@@ -207,17 +207,17 @@ class Lane[Item]:
 
 
 @dataclass(eq=False)
-class NormalLane[Item](Lane[Item]):
+class NormalLane[Job](Lane[Job]):
     """Batches jobs in order of arrival.
 
     Attributes:
         urgent_at: when the last job arrived in the urgent lane.
     """
 
-    waiting: deque[Ticket[Item]] = field(default_factory=deque)
+    waiting: deque[Ticket[Job]] = field(default_factory=deque)
     urgent_at: float = -math.inf
 
-    def __iter__(self) -> Iterator[Ticket[Item]]:
+    def __iter__(self) -> Iterator[Ticket[Job]]:
         return iter(self.waiting)
 
     @property
@@ -226,11 +226,11 @@ class NormalLane[Item](Lane[Item]):
         sizes = [len(self.waiting), *(len(batch.tickets) for batch in self.computing)]
         return max(sizes) >= self.policy.max_batch_size
 
-    def put(self, ticket: Ticket[Item]) -> None:
+    def put(self, ticket: Ticket[Job]) -> None:
         """Add a waiting job."""
         self.waiting.append(ticket)
 
-    def keep(self, is_kept: Callable[[Ticket[Item]], bool]) -> None:
+    def keep(self, is_kept: Callable[[Ticket[Job]], bool]) -> None:
         """Remove all other waiting jobs."""
         self.waiting = deque(filter(is_kept, self.waiting))
 
@@ -240,7 +240,7 @@ class NormalLane[Item](Lane[Item]):
             return None
         return self.policy.window_left_s(len(self.waiting), self.waiting[0].arrival, now)
 
-    def cut(self, now: float) -> list[Ticket[Item]]:
+    def cut(self, now: float) -> list[Ticket[Job]]:
         """Remove and return the jobs of the next batch, or none if no batch is due."""
         if (due_in_s := self.due_in(now)) is None or due_in_s > 0:
             return []
@@ -250,7 +250,7 @@ class NormalLane[Item](Lane[Item]):
 
 
 @dataclass(eq=False)
-class UrgentLane[Item](Lane[Item]):
+class UrgentLane[Job](Lane[Job]):
     """Batches the jobs of waiting callers, by the rules at the top of this module.
 
     Attributes:
@@ -258,10 +258,10 @@ class UrgentLane[Item](Lane[Item]):
         backlog_at: when a job last waited behind more than a full batch of urgent jobs from before its window.
     """
 
-    queues: dict[Hashable, list[Ticket[Item]]] = field(default_factory=dict)
+    queues: dict[Hashable, list[Ticket[Job]]] = field(default_factory=dict)
     backlog_at: float = -math.inf
 
-    def __iter__(self) -> Iterator[Ticket[Item]]:
+    def __iter__(self) -> Iterator[Ticket[Job]]:
         return (ticket for queue in self.queues.values() for ticket in queue)
 
     @property
@@ -269,15 +269,15 @@ class UrgentLane[Item](Lane[Item]):
         """Number of jobs in all callers' queues."""
         return sum(map(len, self.queues.values()))
 
-    def put(self, ticket: Ticket[Item]) -> None:
+    def put(self, ticket: Ticket[Job]) -> None:
         """Add a waiting job."""
         self.queues.setdefault(_queue_of(ticket), []).append(ticket)
 
-    def keep(self, is_kept: Callable[[Ticket[Item]], bool]) -> None:
+    def keep(self, is_kept: Callable[[Ticket[Job]], bool]) -> None:
         """Remove all other waiting jobs."""
         self.queues = {name: kept for name, queue in self.queues.items() if (kept := list(filter(is_kept, queue)))}
 
-    def due_in(self, now: float, guests: Sequence[Ticket[Item]] = ()) -> float | None:
+    def due_in(self, now: float, guests: Sequence[Ticket[Job]] = ()) -> float | None:
         """Return the seconds until the window closes or expired jobs are due, or None if no timer is needed."""
         if not self.queues or not self.is_free:
             return None
@@ -286,7 +286,7 @@ class UrgentLane[Item](Lane[Item]):
         first_deadline = min(map(_DEADLINE, self))
         return None if first_deadline == math.inf else max(_GATHER_S, first_deadline + _GRACE_S - now)
 
-    def cut(self, now: float, guests: Sequence[Ticket[Item]] = ()) -> list[Ticket[Item]]:
+    def cut(self, now: float, guests: Sequence[Ticket[Job]] = ()) -> list[Ticket[Job]]:
         """Remove and return the jobs of the next batch, or none if no batch should start yet.
 
         The batch may also have some of the `guests`. The caller must remove those from their own lane.
@@ -311,7 +311,7 @@ class UrgentLane[Item](Lane[Item]):
         """Move a caller's queue to the back."""
         self.queues[name] = self.queues.pop(name)
 
-    def _window_left_s(self, now: float, guests: Sequence[Ticket[Item]]) -> float:
+    def _window_left_s(self, now: float, guests: Sequence[Ticket[Job]]) -> float:
         """Return for how long the waiting jobs still wait for others. A deadline can close the window early."""
         if self.policy.eager:
             return 0.0
@@ -353,7 +353,7 @@ class UrgentLane[Item](Lane[Item]):
         timeout_s = min(ticket.deadline - ticket.arrival for ticket in self._held())
         return size if timeout_s == math.inf else min(size, self.cost.jobs_within(timeout_s / _BATCHES_PER_TIMEOUT))
 
-    def _held(self) -> Iterator[Ticket[Item]]:
+    def _held(self) -> Iterator[Ticket[Job]]:
         """Yield the urgent jobs that wait or are being computed."""
         tickets = chain(self, *(batch.tickets for batch in self.computing))
         return (ticket for ticket in tickets if ticket.urgent)
@@ -364,7 +364,7 @@ class UrgentLane[Item](Lane[Item]):
             busy_s = max(0.0, max(self.computed_at, computing[0].started) + self.in_flight_s - now)
         return _Forecast(self.cost, now, busy_s + median_low(self.replies_s), self.policy.max_batch_size)
 
-    def _choose(self, size: int, now: float) -> list[Ticket[Item]]:
+    def _choose(self, size: int, now: float) -> list[Ticket[Job]]:
         """Return up to `size` jobs that should be computed next, in round-robin order."""
         forecast = self._forecast(now)
         queues = [[ticket for ticket in queue if ticket.deadline >= now] for queue in self.queues.values()]
@@ -406,15 +406,15 @@ class _Forecast:
         """Return the time until so many more jobs have been answered."""
         return self.waits_s + self.cost.seconds(jobs, batches=math.ceil(jobs / self.batch_size))
 
-    def left_s[Item](self, ticket: Ticket[Item]) -> float:
+    def left_s[Job](self, ticket: Ticket[Job]) -> float:
         """Return the time within which a job must be answered."""
         return ticket.deadline - self.now - _REPLY_S
 
-    def in_time[Item](
-        self, candidates: Iterable[Ticket[Item]], size: int, cautious_for: Container[Hashable] = ()
-    ) -> list[Ticket[Item]]:
+    def in_time[Job](
+        self, candidates: Iterable[Ticket[Job]], size: int, cautious_for: Container[Hashable] = ()
+    ) -> list[Ticket[Job]]:
         """Return the first jobs, up to `size`, that would all be in time as one batch."""
-        chosen: list[Ticket[Item]] = []
+        chosen: list[Ticket[Job]] = []
         allowed_s = math.inf  # The jobs of a batch are answered together, so the first deadline limits it.
         for ticket in candidates:
             needed_s = self.needed_s(len(chosen) + 1)
@@ -426,20 +426,20 @@ class _Forecast:
                 allowed_s = min(allowed_s, left_s)
         return chosen
 
-    def fitting[Item](
-        self, guests: Sequence[Ticket[Item]], beside: Sequence[Ticket[Item]], size: int
-    ) -> list[Ticket[Item]]:
+    def fitting[Job](
+        self, guests: Sequence[Ticket[Job]], beside: Sequence[Ticket[Job]], size: int
+    ) -> list[Ticket[Job]]:
         """Return the first guests that can join these jobs in a batch of `size` without making one of them late."""
         allowed_s, room = min(map(self.left_s, beside)), size - len(beside)
         numbered = enumerate(islice(guests, room), start=len(beside) + 1)
         return [guest for position, guest in numbered if self.needed_s(position) <= allowed_s]
 
 
-def _queue_of[Item](ticket: Ticket[Item]) -> Hashable:
+def _queue_of[Job](ticket: Ticket[Job]) -> Hashable:
     """Name a job's queue. Jobs without a deadline have their own, so that overload never changes their order."""
     return ticket.caller, ticket.deadline == math.inf
 
 
-def _round_robin[Item](queues: Iterable[Sequence[Ticket[Item]]]) -> Iterator[Ticket[Item]]:
+def _round_robin[Job](queues: Iterable[Sequence[Ticket[Job]]]) -> Iterator[Ticket[Job]]:
     """Yield the first job of each queue, then the second of each, and so on."""
     return (ticket for row in zip_longest(*queues) for ticket in row if ticket is not None)

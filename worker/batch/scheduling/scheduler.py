@@ -21,15 +21,15 @@ _HIGH_FIXED_SHARE: Final = 1 / 3
 """Share of a full batch's time from which a fixed cost is high. Two lanes would then lose a quarter of the capacity."""
 
 
-class Scheduler[Item]:
+class Scheduler[Job]:
     """Holds the waiting jobs and the running batches. Iterating yields the waiting jobs."""
 
     def __init__(self, policy: BatchPolicy, on_room: Callable[[], None] = lambda: None) -> None:
-        self.urgent: UrgentLane[Item] = UrgentLane(policy, on_room)
-        self.normal: NormalLane[Item] = NormalLane(policy, on_room)
-        self._suspects: deque[Ticket[Item]] = deque()
+        self.urgent: UrgentLane[Job] = UrgentLane(policy, on_room)
+        self.normal: NormalLane[Job] = NormalLane(policy, on_room)
+        self._suspects: deque[Ticket[Job]] = deque()
 
-    def __iter__(self) -> Iterator[Ticket[Item]]:
+    def __iter__(self) -> Iterator[Ticket[Job]]:
         yield from self._suspects
         yield from self.urgent
         yield from self.normal
@@ -40,11 +40,11 @@ class Scheduler[Item]:
         return len(self._suspects) + len(self.normal.waiting) + self.urgent.jobs_waiting
 
     @property
-    def batches(self) -> list[Batch[Item]]:
+    def batches(self) -> list[Batch[Job]]:
         """The batches that have started, but not ended."""
         return [*self.urgent.running, *self.urgent.background, *self.normal.running, *self.normal.background]
 
-    def put(self, ticket: Ticket[Item]) -> None:
+    def put(self, ticket: Ticket[Job]) -> None:
         """Add a waiting job."""
         if ticket.suspect:
             self._suspects.append(ticket)
@@ -54,13 +54,13 @@ class Scheduler[Item]:
         else:
             self.normal.put(ticket)
 
-    def keep(self, is_kept: Callable[[Ticket[Item]], bool]) -> None:
+    def keep(self, is_kept: Callable[[Ticket[Job]], bool]) -> None:
         """Remove all other waiting jobs."""
         self._suspects = deque(filter(is_kept, self._suspects))
         self.urgent.keep(is_kept)
         self.normal.keep(is_kept)
 
-    def start_due(self, now: float) -> list[Batch[Item]]:
+    def start_due(self, now: float) -> list[Batch[Job]]:
         """Start the batches that are due, at most one in each lane, and return them."""
         if self._is_isolating:
             return [] if self.batches else [self.normal.start([self._suspects.popleft()], now)]
@@ -80,7 +80,7 @@ class Scheduler[Item]:
         due = self.urgent.due_in(now, self._guests()), None if self._do_guests_wait() else self.normal.due_in(now)
         return min((seconds for seconds in due if seconds is not None), default=None)
 
-    def _guests(self) -> Sequence[Ticket[Item]]:
+    def _guests(self) -> Sequence[Ticket[Job]]:
         """Return the normal jobs that the next urgent batch may take.
 
         A backlog stays in its own lane, where no caller waits behind it, unless a batch's fixed cost is too high.

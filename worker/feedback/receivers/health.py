@@ -11,7 +11,7 @@ from typing import Final
 
 import structlog
 
-from heimdall.inference.fixes import LocatedSample
+from heimdall.inference.fixes import LocatedItem
 from heimdall.numerics.geo.paths import SPEED_OF_LIGHT_M_S
 from heimdall.wire.control import ReceiverFigures
 from heimdall.wire.text import printable
@@ -152,7 +152,7 @@ class ReceiverHealth:
         return {receiver.label: receiver.figures() for receiver in self._receivers.values() if receiver.label}
 
     def observe(self, scene: Scene) -> None:
-        """Add one located sample, and judge the receivers if it completes a block."""
+        """Add one located item, and judge the receivers if it completes a block."""
         self._jobs += 1
         now, scene = self._clock(), scene._replace(place=self._places.of(scene))
         names = frozenset(reading.name for reading in scene.readings)
@@ -182,7 +182,7 @@ class ReceiverHealth:
         recording = computed.job.spec.recording
         index = self._jobs % len(computed.results)  # The windows of batch jobs take turns.
         fix = computed.results[index]
-        if len(recording.receivers) <= 1 or not isinstance(fix, LocatedSample):
+        if len(recording.receivers) <= 1 or not isinstance(fix, LocatedItem):
             return
         try:
             self.observe(scene_of(recording, index, fix))

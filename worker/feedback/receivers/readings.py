@@ -1,4 +1,4 @@
-"""Measure how each receiver fared in one located sample."""
+"""Measure how each receiver fared in one located item."""
 
 import math
 from collections.abc import Mapping
@@ -9,7 +9,7 @@ import numpy as np
 import scipy.fft
 from numpy.typing import NDArray
 
-from heimdall.inference.fixes import LocatedSample
+from heimdall.inference.fixes import LocatedItem
 from heimdall.inference.parsing.recording import JobDataset, decode_capture
 from heimdall.numerics.geo.ellipse import sigma_area_m2
 from heimdall.numerics.geo.paths import earth_centred_m
@@ -39,7 +39,7 @@ Point = tuple[float, ...]
 
 
 class Reading(NamedTuple):
-    """One receiver's part in a sample. Unknown values are None.
+    """One receiver's part in an item. Unknown values are None.
 
     Attributes:
         position_m: the receiver's position, in Cartesian coordinates.
@@ -63,7 +63,7 @@ class Reading(NamedTuple):
 
 
 class Scene(NamedTuple):
-    """A located sample.
+    """A located item.
 
     Attributes:
         position_m, sigma_m: the fix, in Cartesian coordinates, and the mean radius of its 1-sigma ellipse.
@@ -77,8 +77,8 @@ class Scene(NamedTuple):
     readings: list[Reading]
 
 
-def scene_of(recording: JobDataset, index: int, fix: LocatedSample) -> Scene:
-    """Measure the receivers in sample number `index` of a job that names them."""
+def scene_of(recording: JobDataset, index: int, fix: LocatedItem) -> Scene:
+    """Measure the receivers in item number `index` of a job that names them."""
     receivers, estimate, members = recording.receivers, fix.assessment.estimate, fix.assessment.members
     degrees = np.array([estimate[:2], *(receiver.geolocation.coordinates[1::-1] for receiver in receivers)])
     points_m = earth_centred_m(*degrees.T)

@@ -1,6 +1,6 @@
 """Sequential tests that use ground truth to decide whether a canary model is clearly worse than the production model.
 
-Both models locate the same samples, which gives pairs of fixes. Four checks look for larger errors, ellipses that are
+Both models locate the same items, which gives pairs of fixes. Four checks look for larger errors, ellipses that are
 too small, ellipses that are too large, and frequent gross errors. A fifth, `Blunders`, looks for rare but huge ones.
 
 Each check gives every pair a score, whose mean is at most 0 if the canary is as good as the production model. The check

@@ -19,7 +19,7 @@ import structlog
 from blake3 import blake3
 
 from heimdall.errors.jobs import InferenceFailed, JobError
-from heimdall.inference.fixes import LocatedSample
+from heimdall.inference.fixes import LocatedItem
 from worker.batch.answers import ComputedJob
 from worker.batch.fallback.recompute import locate_each
 from worker.batch.fallback.verdict import PROVING_JOBS
@@ -40,7 +40,7 @@ from worker.telemetry.performance import Performance
 log = structlog.get_logger(__name__)
 
 FIRST_SAMPLES: Final = 300
-"""Number of a candidate's first samples that are all compared, however busy the worker is: enough for a judgement."""
+"""Number of a candidate's first items that are all compared, however busy the worker is: enough for a judgement."""
 TIME_SHARE: Final = 0.1
 """Share of the time that later comparisons may take. A shadow takes more while the worker has nothing else to do."""
 WAITING_BYTES: Final = 64 << 20
@@ -48,7 +48,7 @@ BEACON_BYTES: Final = 128 << 20
 """Memory limits for the ordinary jobs and the beacon jobs that wait. Further ones are left out."""
 _FIRST_TIMED: Final = 20
 _TIMED_EVERY: Final = 10
-"""Both versions are timed on a candidate's first samples, and then on every tenth batch, since that runs both again."""
+"""Both versions are timed on a candidate's first items, and then on every tenth batch, since that runs both again."""
 
 
 class _Turn(NamedTuple):
@@ -252,19 +252,19 @@ class Examiner:
             self.trials.add(candidate, production, [Timing(_samples(sound), production_s, candidate_s)])
 
     def _count_scores(self, version: ModelVersion, results: Sequence[Results], truths: Sequence[Truths]) -> None:
-        samples = [pair for job in zip(results, truths, strict=True) for pair in zip(*job, strict=True)]
-        scores = [score(fix.estimate, truth) for fix, truth in samples if isinstance(fix, LocatedSample)]
+        items = [pair for job in zip(results, truths, strict=True) for pair in zip(*job, strict=True)]
+        scores = [score(fix.estimate, truth) for fix, truth in items if isinstance(fix, LocatedItem)]
         errors_m, covered = [each.error_m for each in scores], [each.covered for each in scores]
-        self.metrics.scored(version.label, errors_m, sum(covered), len(samples) - len(scores))
+        self.metrics.scored(version.label, errors_m, sum(covered), len(items) - len(scores))
         self.performance.record_truths(
-            version.label, list(zip(errors_m, covered, strict=True)), len(samples) - len(scores)
+            version.label, list(zip(errors_m, covered, strict=True)), len(items) - len(scores)
         )
 
     def _report(
-        self, candidate: ModelVersion, pairs: Sequence[tuple[LocatedSample | JobError, ...]], *, is_shadow: bool
+        self, candidate: ModelVersion, pairs: Sequence[tuple[LocatedItem | JobError, ...]], *, is_shadow: bool
     ) -> None:
         """Log a candidate's first failure, and count a shadow's results where production has a fix."""
-        located = [(theirs.estimate, ours) for theirs, ours in pairs if isinstance(theirs, LocatedSample)]
+        located = [(theirs.estimate, ours) for theirs, ours in pairs if isinstance(theirs, LocatedItem)]
         if failure := next((ours for _, ours in located if isinstance(ours, InferenceFailed)), None):
             if is_shadow:
                 log.warning("shadow.failed", version=candidate.label, error=failure.detail)
@@ -272,7 +272,7 @@ class Examiner:
                 log.warning("comparison.failed", version=candidate.label, error=failure.detail)
         for production, ours in located if is_shadow else ():
             self.metrics.shadow_runs.labels("failed" if isinstance(ours, JobError) else "compared").inc()
-            if isinstance(ours, LocatedSample):
+            if isinstance(ours, LocatedItem):
                 both = difference([production], [ours.estimate])
                 alone = difference([production], [ours.estimate._replace(covariance_m2=production.covariance_m2)])
                 self.metrics.shadow_distance.observe(both.distance_m)

@@ -1,4 +1,4 @@
-"""Turn two versions' results for the same samples into observations for their trial. The calls block."""
+"""Turn two versions' results for the same items into observations for their trial. The calls block."""
 
 import math
 from collections.abc import Iterator, Sequence
@@ -8,7 +8,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.errors.jobs import JobError
-from heimdall.inference.fixes import LocatedSample
+from heimdall.inference.fixes import LocatedItem
 from heimdall.inference.model.outputs import Estimate
 from heimdall.numerics.geo.ellipse import sigma_area_m2
 from heimdall.numerics.geo.paths import earth_centred_m
@@ -17,19 +17,19 @@ from heimdall.wire.geo import Point
 from heimdall.wire.labels import Annotation
 from worker.batch.fallback.canary import counts_as_failure, is_timeout
 from worker.feedback.trial.comparison import Pair, Score
-from worker.feedback.trial.record import Observation, Outcome
+from worker.feedback.trial.record import FixOrError, Observation
 from worker.feedback.truths import Truths
 from worker.rollout.contradiction import difference
 from worker.rollout.versions import ModelVersion
 
-Results = Sequence[LocatedSample | JobError]
+Results = Sequence[LocatedItem | JobError]
 
 _DOUBTS: Final = frozenset({"unfamiliar", "inconsistent"})
 """Flags by which production disowns a fix. Such a fix is no reference, so its distance is not judged."""
 
 
 def observe(production: ModelVersion, theirs: Results, ours: Results, truths: Truths) -> Iterator[Observation]:
-    """Yield an observation for each sample of one job, given production's results and the candidate's.
+    """Yield an observation for each item of one job, given production's results and the candidate's.
 
     A canary's timeout is no failure here. It is either excused, or has rolled the canary back.
     """
@@ -47,7 +47,7 @@ def observe(production: ModelVersion, theirs: Results, ours: Results, truths: Tr
             )
 
 
-def positions_of(fix: LocatedSample) -> list[Estimate]:
+def positions_of(fix: LocatedItem) -> list[Estimate]:
     """Return a fix's position, and its second position if it is ambiguous, each with its own covariance."""
     own, second = fix.assessment.estimate, fix.assessment.second
     return [own] if second is None else [own, second]
@@ -87,7 +87,7 @@ def _offset_m(fix: Estimate, truth: Point) -> tuple[float, ...]:
     return tuple(map(float, wgs84_to_enu(fix.latitude_deg, fix.longitude_deg, truth.latitude, truth.longitude)))
 
 
-def _outcome(result: LocatedSample | JobError) -> Outcome:
+def _outcome(result: LocatedItem | JobError) -> FixOrError:
     if isinstance(result, JobError):
         return str(result.reason or result.code)
     latitude_deg, longitude_deg, ((east, cross), (_, north)), _ = result.estimate

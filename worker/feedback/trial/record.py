@@ -1,8 +1,8 @@
 """The record of a trial: what a candidate and the production version did on the same jobs.
 
 All workers share one record for each such pair of versions. Every verdict reads it, so no verdict compares different
-jobs, or depends on what one process remembers. It holds a bounded selection of the samples, spread evenly over the
-places and the time of the trial, and a tally of all the others. Its counts and running tests cover every sample.
+jobs, or depends on what one process remembers. It holds a bounded selection of the items, spread evenly over the
+places and the time of the trial, and a tally of all the others. Its counts and running tests cover every item.
 
 This module does no I/O.
 """
@@ -24,17 +24,17 @@ from worker.feedback.trial.tally import Tally
 from worker.rollout.contradiction import CONTRADICTED_PLACES, Contradictions, Difference, count_places
 
 KEPT_SAMPLES: Final = 400
-"""Number of samples that are kept with a ground truth, and again without one. They give a rate of 2 % to within 0.7."""
+"""Number of items that are kept with a ground truth, and again without one. They give a rate of 2 % to within 0.7."""
 _KEPT_TIMINGS: Final = 64
 _KEPT_WRITERS: Final = 256
 """Number of writers that are remembered. A write could count twice if more processes wrote before its repetition."""
 
-Outcome = Sequence[float] | str
+FixOrError = Sequence[float] | str
 """A fix as latitude, longitude and its covariance (east, cross, north) in square metres, or else an error's code."""
 
 
 class Observation(NamedTuple):
-    """What both versions did on one sample.
+    """What both versions did on one item.
 
     Attributes:
         is_failure: whether only production has a fix, and that is the candidate's fault.
@@ -43,8 +43,8 @@ class Observation(NamedTuple):
         scores: the accuracy of both fixes, if there are two and a truth.
     """
 
-    production: Outcome
-    candidate: Outcome
+    production: FixOrError
+    candidate: FixOrError
     is_failure: bool = False
     difference: Difference | None = None
     truth: Sequence[float] | None = None
@@ -52,12 +52,12 @@ class Observation(NamedTuple):
 
     @property
     def has_both_fixes(self) -> bool:
-        """Whether both versions located the sample."""
+        """Whether both versions located the item."""
         return not isinstance(self.production, str) and not isinstance(self.candidate, str)
 
 
 class Timing(NamedTuple):
-    """The seconds that each version took to compute the same batch of samples."""
+    """The seconds that each version took to compute the same batch of items."""
 
     samples: int
     production_s: float
@@ -68,15 +68,15 @@ class Kept(NamedTuple):
     """An observation as it is stored.
 
     Attributes:
-        lot: a random number. The samples with the lowest are kept, which favours no time of the trial.
+        lot: a random number. The items with the lowest are kept, which favours no time of the trial.
         place: names where production's fix lies. It is empty if the fixes were not compared.
         accuracy: production's error in metres and whether its ellipse contains the truth; then the candidate's.
     """
 
     lot: float
     place: str
-    production: Outcome
-    candidate: Outcome
+    production: FixOrError
+    candidate: FixOrError
     difference: Difference | None
     truth: Sequence[float] | None
     accuracy: Sequence[float] | None
@@ -87,7 +87,7 @@ class Additions(BaseModel):
 
     Attributes:
         started_ms: the start of the trial that the record belongs to, or None if the record does not say.
-        dropped: the tally of the samples that are no longer kept.
+        dropped: the tally of the items that are no longer kept.
         written: for each recent writer, how many observations it has added. A repeated write thus counts once.
     """
 
@@ -102,8 +102,8 @@ class Trial:
     """The record. Workers share it as JSON.
 
     Attributes:
-        fixes, failures: the numbers of samples that both located, and on which only the candidate failed.
-        production_failures: the number of samples that only the candidate located.
+        fixes, failures: the numbers of items that both located, and on which only the candidate failed.
+        production_failures: the number of items that only the candidate located.
         inherited: the numbers of comparisons and of contradictions that are not among `kept`. They were dropped.
         finding: why the tests on beacons have rejected the candidate, if they have.
         is_withdrawn: whether the candidate has been rolled back.
@@ -250,31 +250,31 @@ class Trial:
         return count_places([position for position, _ in self.beacons.known_m], sigma_m or 0.0)
 
 
-def _spread(samples: Sequence[Kept]) -> list[Kept]:
-    """Order samples so that the first ones are spread evenly over the places, and no transmitter drowns the others."""
+def _spread(items: Sequence[Kept]) -> list[Kept]:
+    """Order items so that the first ones are spread evenly over the places, and no transmitter drowns the others."""
     seen: Counter[str] = Counter()
     ranked = []
-    for kept in sorted(samples, key=lambda kept: kept.lot):
+    for kept in sorted(items, key=lambda kept: kept.lot):
         seen[kept.place] += 1
         ranked.append((seen[kept.place], kept))
     return [kept for _, kept in sorted(ranked, key=lambda entry: entry[0])]
 
 
-def _differences(samples: Iterable[Kept]) -> list[Difference]:
-    return [kept.difference for kept in samples if kept.difference]
+def _differences(items: Iterable[Kept]) -> list[Difference]:
+    return [kept.difference for kept in items if kept.difference]
 
 
-def _counted(samples: Iterable[Kept], before: Sequence[float]) -> tuple[float, float]:
-    """Add these samples to the numbers of comparisons and of contradictions."""
-    differences = _differences(samples)
+def _counted(items: Iterable[Kept], before: Sequence[float]) -> tuple[float, float]:
+    """Add these items to the numbers of comparisons and of contradictions."""
+    differences = _differences(items)
     return before[0] + len(differences), before[1] + sum(each.contradicts for each in differences)
 
 
-def _tally(samples: Sequence[Kept], before: Tally) -> Tally:
-    at_beacons = _differences(kept for kept in samples if kept.truth is not None)
-    accuracies = [kept.accuracy for kept in samples if kept.accuracy]
+def _tally(items: Sequence[Kept], before: Tally) -> Tally:
+    at_beacons = _differences(kept for kept in items if kept.truth is not None)
+    accuracies = [kept.accuracy for kept in items if kept.accuracy]
     return Tally(
-        agreement=before.agreement.plus(_differences(samples)),
+        agreement=before.agreement.plus(_differences(items)),
         beacons_compared=before.beacons_compared + len(at_beacons),
         beacon_contradictions=before.beacon_contradictions + sum(each.contradicts for each in at_beacons),
         production=before.production.plus([row[:2] for row in accuracies]),

@@ -14,9 +14,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.inference.features.propagation import PathPrior, path_prior
-from heimdall.inputs.timestamps.receptions import FEWEST_STAMPS
 from heimdall.numerics.geo.receiver_geometry import Floats
-from heimdall.numerics.geo.sites import east_north_up_m, longest_baseline_ns
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, east_north_up_m, longest_baseline_ns
 from heimdall.wire.job import Arrival, Arrivals
 
 FEWEST_DEGREES: Final = 0.5
@@ -104,7 +103,7 @@ class Residuals:
     def without(self, names: Container[str]) -> Misfit:
         """Return the misfit of all other receivers, whichever ones the model has left out."""
         residuals_ns = {arrival.id: ns for arrival, ns in zip(self.arrivals, self.residuals_ns, strict=True)}
-        spent = len(self.arrivals) - FEWEST_STAMPS - self.of_all.degrees
+        spent = len(self.arrivals) - FEWEST_RECEIVERS - self.of_all.degrees
         return _misfit([arrival for arrival in self.arrivals if arrival.id not in names], residuals_ns, self.fix, spent)
 
 
@@ -138,7 +137,7 @@ def birge_factor(fix: Mapping[str, Any]) -> float:
         for arrival in fix.get("arrivals") or ()
         if arrival["id"] in used and arrival.get("sigma_ns") and arrival["residual_ns"] is not None
     ]
-    degrees = max(len(squares) - FEWEST_STAMPS, 1)
+    degrees = max(len(squares) - FEWEST_RECEIVERS, 1)
     return (
         1.0 if are_consistent(np.array(sum(squares)), np.array(degrees, np.float64)) else float(sum(squares) / degrees)
     )
@@ -166,10 +165,10 @@ def _misfit(
     arrivals: Sequence[Arrival], residuals_ns: Mapping[str, float], fix: tuple[float, float, float], spent: float
 ) -> Misfit:
     """Return the misfit after a linearised refit of the position and the time of transmission."""
-    if len(arrivals) <= FEWEST_STAMPS:
+    if len(arrivals) <= FEWEST_RECEIVERS:
         return Misfit(0.0, 0.0)
     remaining = refit_matrix(arrivals, fix) @ [residuals_ns[arrival.id] for arrival in arrivals]
-    return Misfit(float(remaining @ remaining), len(arrivals) - FEWEST_STAMPS - spent)
+    return Misfit(float(remaining @ remaining), len(arrivals) - FEWEST_RECEIVERS - spent)
 
 
 def refit_matrix(arrivals: Sequence[Arrival], fix: tuple[float, float, float]) -> Floats:

@@ -17,7 +17,7 @@ from heimdall.inputs.timestamps.diagnosis.residuals import (
     sigma_ratio,
 )
 from heimdall.inputs.timestamps.diagnosis.steady import SteadyResidual, steady_residuals
-from heimdall.inputs.timestamps.receptions import FEWEST_STAMPS
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.job import Arrivals
 
 MISLEADING: Final = 3.0
@@ -100,7 +100,7 @@ class Scatter:
 
         Call this exactly once per job.
         """
-        if len(job.receivers) <= FEWEST_STAMPS:
+        if len(job.receivers) <= FEWEST_RECEIVERS:
             return False
         self._offered += 1
         return self._offered % (self._offered // _ALL_OF_FIRST + 1) == 0

@@ -11,8 +11,9 @@ from heimdall.inputs.timestamps.counters import Counter
 from heimdall.inputs.timestamps.grouping.one_position import fits_one_position
 from heimdall.inputs.timestamps.grouping.repeats import Axis, Heard, Repeats, Rule, distribute
 from heimdall.inputs.timestamps.network import Network, plain_name
-from heimdall.inputs.timestamps.receptions import APART_NS, FEWEST_STAMPS
+from heimdall.inputs.timestamps.receptions import APART_NS
 from heimdall.inputs.timestamps.resolution import crossing_time_ns
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.time import NANOSECONDS
 
 logger = logging.getLogger(__name__)
@@ -97,7 +98,7 @@ class Grouping:
         may_run = self._typical_ns > APART_NS and not (has_pairs or self._counter.period)
         axes: dict[Axis, bool] = {"stamp_ns": may_run, "time_ns": has_time, "line": True, "elapsed_ns": may_run}
         return Repeats(
-            fewest=FEWEST_STAMPS - 1 if has_pairs else FEWEST_STAMPS,
+            fewest=FEWEST_RECEIVERS - 1 if has_pairs else FEWEST_RECEIVERS,
             axes=[axis for axis, is_present in axes.items() if is_present],
             stamps_run=may_run and not (has_time and self.stamps_start_anew),
             is_synchronised=self._is_synchronised,

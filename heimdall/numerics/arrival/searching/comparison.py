@@ -9,9 +9,10 @@ import scipy.fft
 
 from heimdall.numerics.arrival.recordings import AlignedRecordings, Samples, Span, around
 from heimdall.numerics.arrival.searching.detection.ambiguity import Ambiguity, Detection
-from heimdall.numerics.arrival.searching.detection.survey import NEEDED, Proposal
+from heimdall.numerics.arrival.searching.detection.survey import Proposal
 from heimdall.numerics.arrival.searching.measurement.delays import Delays, Detected, measure_delays
 from heimdall.numerics.arrival.spec import FALSE_ALARM, Band
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 
 _SHORT_BINS: Final = 768
 """Time-bandwidth product of the first and shortest attempt to detect a signal.
@@ -179,7 +180,7 @@ class Comparison:
         if best.clear == len(self._recordings):
             return best
         medium, long = (self._piece(proposal, part, bins) for bins in (_MEDIUM_BINS, _LONG_BINS))
-        if best.count >= NEEDED and medium not in {short, long}:
+        if best.count >= FEWEST_RECEIVERS and medium not in {short, long}:
             # Most often only the farthest receivers are missing.
             missing = np.flatnonzero(~best.heard | (best.ambiguity_s2 > 0)).tolist()
             few = self._ambiguity(proposal, medium, [best.reference, *missing])
@@ -188,13 +189,13 @@ class Comparison:
                 return best
         if long != short:
             ambiguity = self._ambiguity(proposal, long)
-        for reference in proposal.receivers[: min(NEEDED, len(self._recordings) - 1)]:
+        for reference in proposal.receivers[: min(FEWEST_RECEIVERS, len(self._recordings) - 1)]:
             if self.exhausted:
                 break
             found = self._test(ambiguity, reference)
             if found.count >= best.count:
                 best = found
-                if found.count >= NEEDED:
+                if found.count >= FEWEST_RECEIVERS:
                     break
         return best
 
@@ -221,7 +222,7 @@ class Comparison:
 
     def delays(self, proposal: Proposal, part: Span, detection: Detection) -> Delays | None:
         """Measure the delays of a detected signal. Return None if there are too few receivers or samples."""
-        if detection.count < NEEDED:
+        if detection.count < FEWEST_RECEIVERS:
             return None
         return measure_delays([Detected(self._recordings, part, proposal.bands, detection)])[0]
 

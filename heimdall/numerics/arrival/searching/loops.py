@@ -15,12 +15,12 @@ from heimdall.numerics.arrival.estimates import ArrivalEstimates
 from heimdall.numerics.arrival.recordings import AlignedRecordings, Samples, Span
 from heimdall.numerics.arrival.searching.comb import MIN_SAMPLES, Comb, find_comb
 from heimdall.numerics.arrival.searching.comparison import MIRROR_GAIN, SearchSpec
-from heimdall.numerics.arrival.searching.detection.survey import NEEDED
 from heimdall.numerics.arrival.searching.faults import Fault
 from heimdall.numerics.arrival.searching.measurement.cells import Indices
 from heimdall.numerics.arrival.searching.measurement.multipath import echo_variances
 from heimdall.numerics.arrival.searching.measurement.pair_fit import PairFit, fit_pairs
 from heimdall.numerics.arrival.spec import Band
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 
 LOOP_SAMPLES: Final = 1 << 16
 """Most samples that are used. Over more, the receivers' oscillators would smear the lines."""
@@ -106,9 +106,9 @@ def find_loop(
     offset_hz = comb.frequency_hz[:, 0] - comb.frequency_hz[reference, 0]
     found = (_match(one, limited[reference], hz, period_s, spec) for one, hz in zip(limited, offset_hz, strict=True))
     matches = {row: match for row, match in enumerate(found) if match}
-    if len(matches) < NEEDED or reference not in matches:
+    if len(matches) < FEWEST_RECEIVERS or reference not in matches:
         # A short loop may have too few lines to be detected, however strong they are.
-        is_short = period_s <= spec.likely_lag_s and len(few := _with_few_lines(comb)) >= NEEDED
+        is_short = period_s <= spec.likely_lag_s and len(few := _with_few_lines(comb)) >= FEWEST_RECEIVERS
         is_short = is_short and _are_in_step(comb, few)
         return Loop(period_s, dict.fromkeys(few, Fault.LOOP_TOO_SHORT), is_detected=False) if is_short else None
     # Limiting flattens the lines of a strong signal, which by itself can turn its waveform into pulses.
@@ -161,7 +161,7 @@ def are_simultaneous(stored_s: Floats, variance_s2: Floats, band: Band) -> bool:
 def has_clear_lines(comb: Comb) -> bool:
     """Return whether three receivers each have more lines above their noise than a few spurs would give."""
     counts = (np.square(np.abs(comb.lines)) > _CLEAR_LINE * comb.floor).sum(axis=1)
-    return bool((counts >= _SMALL_COMB[0]).sum() >= NEEDED)
+    return bool((counts >= _SMALL_COMB[0]).sum() >= FEWEST_RECEIVERS)
 
 
 def _with_few_lines(comb: Comb) -> list[int]:
@@ -178,7 +178,7 @@ def _are_in_step(comb: Comb, rows: list[int]) -> bool:
     for lines in others:
         sums = scipy.fft.ifft(_shifted(lines, _MOST_SHIFT) * first.conj(), _OVERSAMPLING * len(lines), norm="forward")
         in_step += np.abs(sums).max() ** 2 > _IN_STEP * np.vdot(lines, lines).real * np.vdot(first, first).real
-    return in_step >= NEEDED - 1
+    return in_step >= FEWEST_RECEIVERS - 1
 
 
 def _reference(limited: Samples) -> int:

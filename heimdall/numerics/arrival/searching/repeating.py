@@ -13,7 +13,7 @@ from heimdall.numerics.arrival.bins import spread
 from heimdall.numerics.arrival.recordings import AlignedRecordings, around
 from heimdall.numerics.arrival.searching.comb import MIN_SAMPLES, find_comb, has_period
 from heimdall.numerics.arrival.searching.comparison import SearchSpec
-from heimdall.numerics.arrival.searching.detection.survey import NEEDED, Proposal
+from heimdall.numerics.arrival.searching.detection.survey import Proposal
 from heimdall.numerics.arrival.searching.detection.tuning import Spectra, frame_spectra
 from heimdall.numerics.arrival.searching.faults import Fault
 from heimdall.numerics.arrival.searching.found import FoundSignal
@@ -24,6 +24,7 @@ from heimdall.numerics.arrival.searching.loops import (
     has_clear_lines,
     sigmas_covering_jumps,
 )
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 
 _NO_DELAY: Final = 0.05
 """Spread of the lags, as a share of the largest likely one, that few transmitters give by chance."""
@@ -61,7 +62,7 @@ def without_own_pattern(
 ) -> FoundSignal:
     """Mark a signal that repeats, and has the same place in all files: receivers of one make share such patterns."""
     rows, (start, stop) = np.flatnonzero(found.arrivals.heard), found.span
-    if len(rows) < NEEDED or stop - start < MIN_SAMPLES:
+    if len(rows) < FEWEST_RECEIVERS or stop - start < MIN_SAMPLES:
         return found
     stored_s = found.arrivals.lag_s[rows] + np.take(recordings.skipped, rows) / recordings.rate_hz
     # Only equal lags in a network that could have given far larger ones are evidence.

@@ -29,7 +29,7 @@ from heimdall.numerics.arrival.estimates import ArrivalEstimates
 from heimdall.numerics.arrival.recordings import AlignedRecordings, Span
 from heimdall.numerics.arrival.searching.comparison import Comparison, SearchSpec
 from heimdall.numerics.arrival.searching.detection.ambiguity import Detection
-from heimdall.numerics.arrival.searching.detection.survey import NEEDED, SHARE_OF_WORK, Proposal, SignalSurvey
+from heimdall.numerics.arrival.searching.detection.survey import SHARE_OF_WORK, Proposal, SignalSurvey
 from heimdall.numerics.arrival.searching.detection.tuning import Spectra, frame_spectra, tuning_offsets_hz
 from heimdall.numerics.arrival.searching.faults import Fault, sample_faults, short_pulses
 from heimdall.numerics.arrival.searching.found import FoundSignal
@@ -39,6 +39,7 @@ from heimdall.numerics.arrival.searching.measurement.sampling import are_enough,
 from heimdall.numerics.arrival.searching.measurement.segments import Jump, Segment, agree, combined, differ, first_jump
 from heimdall.numerics.arrival.searching.measurement.stretch import Slopes, at_first_sample
 from heimdall.numerics.arrival.searching.repeating import looped, without_own_pattern
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.parallel import map_parts
 
 _MIN_SAMPLES: Final = 32
@@ -119,9 +120,9 @@ def _can_be_searched(recordings: AlignedRecordings) -> bool:
 def _first_attempts(searches: Sequence[_Search]) -> list[_Attempt]:
     proposals = [next(search.proposals) for search in searches]
     signals = [search.detected(proposal) for search, proposal in zip(searches, proposals, strict=True)]
-    delays = iter(measure_delays([signal for signal in signals if signal.found.count >= NEEDED]))
+    delays = iter(measure_delays([signal for signal in signals if signal.found.count >= FEWEST_RECEIVERS]))
     return [
-        _Attempt(proposal, signal.found, next(delays) if signal.found.count >= NEEDED else None)
+        _Attempt(proposal, signal.found, next(delays) if signal.found.count >= FEWEST_RECEIVERS else None)
         for proposal, signal in zip(proposals, signals, strict=True)
     ]
 
@@ -134,7 +135,7 @@ def _finished(recordings: AlignedRecordings, spec: SearchSpec, search: _Search, 
         again, _ = _searched(_Search.of(centred_iq, spec), partial(frame_spectra, centred_iq))
         if not again.second_transmitter and again.arrivals.count >= found.arrivals.count:
             return again
-    if spec.may_loop and found.arrivals.count < NEEDED <= len(recordings):
+    if spec.may_loop and found.arrivals.count < FEWEST_RECEIVERS <= len(recordings):
         return looped(recordings, spec, spectra, proposal, found)
     return without_own_pattern(recordings, spec, proposal, found) if spec.may_loop else found
 
@@ -218,7 +219,7 @@ class _Search:
             found, first = self._measure(first or self.attempt(proposal)), None
             if (count := found.arrivals.count) > most:
                 best, chosen, most = found, proposal, count
-            if count >= NEEDED:
+            if count >= FEWEST_RECEIVERS:
                 break
         assert chosen is not None, "the whole band is always proposed"
         return best or _nothing(self._recordings, self._spec), chosen
@@ -356,7 +357,10 @@ class _Search:
         poor = [row for row, coherence in enumerate(arrivals.coherence.tolist()) if coherence < _POOR_COHERENCE]
         if poor and arrivals.heard.any():
             faulty[Fault.MIRRORED] = self._compare.mirrored(proposal, int(arrivals.coherence.argmax()), poor)
-        if arrivals.count < NEEDED and len(short := short_pulses(self._recordings, proposal.strongest)) >= NEEDED:
+        if (
+            arrivals.count < FEWEST_RECEIVERS
+            and len(short := short_pulses(self._recordings, proposal.strongest)) >= FEWEST_RECEIVERS
+        ):
             faulty[Fault.TOO_SHORT] = short
         for fault, rows in faulty.items():
             faults |= {row: faults.get(row, Fault(0)) | fault for row in rows}
@@ -458,7 +462,7 @@ class _Search:
         The result holds coarse estimates. It lists the receivers that detected the signal only if there are fewer than
         three, because a longer list would look like a valid measurement.
         """
-        heard = detection.heard & (detection.count < NEEDED)
+        heard = detection.heard & (detection.count < FEWEST_RECEIVERS)
         unknown_s = np.full(len(heard), self._spec.max_lag_s)
         lag_s, coherence = detection.lag_s - self._recordings.time_error_s, np.minimum(detection.coherence, 1.0)
         coherence[detection.reference] *= heard.any()

@@ -74,7 +74,7 @@ class Seen:
     Attributes:
         at: time of reception, from `time.monotonic()`.
         versions: the model versions named in the event. Empty for an error.
-        total_ms: time that the worker spent on the job. None for errors and for samples of a batch job.
+        total_ms: time that the worker spent on the job. None for errors and for items of a batch job.
     """
 
     at: float

@@ -15,9 +15,9 @@ from pydantic import ValidationError
 
 from heimdall.errors import ModelRejected
 from heimdall.errors.jobs import InferenceFailed, JobError, MalformedEnvelope
-from heimdall.inference.features.receiver_rows import Item
+from heimdall.inference.features.receiver_rows import AssignedCapture
 from heimdall.inference.features.tensors import Tensors
-from heimdall.inference.fixes import JobSpec, LocatedSample, RawOutput, read_fixes
+from heimdall.inference.fixes import JobSpec, LocatedItem, RawOutput, read_fixes
 from heimdall.inference.model.model import Model, Outputs
 from heimdall.inference.parsing.reading import read_json, read_sigmf
 from heimdall.inference.parsing.recording import JobDataset
@@ -141,7 +141,7 @@ def _infer(model: Model, tensors: Tensors) -> Outputs:
         raise InferenceFailed(str(error)) from error
 
 
-def _read_fix(model: Model, job: JobSpec, item: Item, values: Outputs) -> LocatedSample:
+def _read_fix(model: Model, job: JobSpec, item: AssignedCapture, values: Outputs) -> LocatedItem:
     row = {name: values[name][0] for name in (*model.contract.outputs, *model.plan.measures)}
     output = RawOutput(item.rows, row, item.capture.clipped)
     (located,) = read_fixes(model, [(job, item.capture.samples.shape[1], output)])
@@ -161,7 +161,7 @@ def _describe_recording(recording: JobDataset) -> str:
     )
 
 
-def _describe_item(item: Item) -> str:
+def _describe_item(item: AssignedCapture) -> str:
     samples = item.capture.samples
     ignored = "".join(f"; {receiver} ignored: {why}" for receiver, why in item.rows.ignored)
     if not samples.size:
@@ -179,7 +179,7 @@ def _describe_outputs(outputs: Outputs) -> str:
     return ", ".join(f"{name} {values[0].tolist()}" for name, values in outputs.items())
 
 
-def _describe_fix(located: LocatedSample) -> str:
+def _describe_fix(located: LocatedItem) -> str:
     fix = located.estimate
     sigma = [fix.covariance_m2[axis][axis] ** 0.5 for axis in (0, 1)]
     return f"{fix.latitude_deg:.5f}, {fix.longitude_deg:.5f}; 1 sigma {sigma[0]:.0f} m east, {sigma[1]:.0f} m north"

@@ -100,11 +100,14 @@ def test_missing_recordings_give_an_error_message(model: Path, tmp_path: Path, w
     assert "heimdall:" in done.output
 
 
-def test_too_few_jobs_are_reported(model: Path, recordings: Path) -> None:
-    """Thirty jobs are too few to set a threshold for a false-alarm rate of 1 %."""
-    (recording, *_) = sorted(recordings.glob("*.sigmf-meta"))
+@pytest.mark.parametrize(
+    ("count", "cause"), [(1, "at least two recordings"), (2, "needs at least 100 further jobs, but got 60")]
+)
+def test_too_few_jobs_are_reported(model: Path, recordings: Path, count: int, cause: str) -> None:
+    """One recording cannot be split, and sixty jobs cannot set a threshold for a false-alarm rate of 1 %."""
+    files = map(str, sorted(recordings.glob("*.sigmf-meta"))[:count])
     done = CliRunner().invoke(
-        app, ["familiar", str(model), "--contract", str(model.with_name("contract.json")), str(recording)]
+        app, ["familiar", str(model), "--contract", str(model.with_name("contract.json")), *files]
     )
     assert done.exit_code == 2
-    assert "at least two recordings" in done.output
+    assert cause in " ".join(done.output.split())

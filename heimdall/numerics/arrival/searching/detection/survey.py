@@ -26,13 +26,12 @@ from heimdall.numerics.arrival.searching.detection.levels import (
     quantile,
 )
 from heimdall.numerics.arrival.spec import Band
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.parallel import map_parts
 from heimdall.numerics.signal.spectra import pooled_power
 
 SHARE_OF_WORK: Final = 0.35
 """Fraction of a search's run time that the spectrograms take, used for reporting progress."""
-NEEDED: Final = 3
-"""Minimum number of receivers needed to compute a position."""
 
 # The spectrograms.
 _N_FFT: Final = (32, 2048)
@@ -260,7 +259,7 @@ class SignalSurvey:
         Any intermittently active channel within `reach_hz` counts as a hop. Continuous signals between the hops are
         excluded.
         """
-        level = common(_cells(self._power) * self._gain[:, None], NEEDED)
+        level = common(_cells(self._power) * self._gain[:, None], FEWEST_RECEIVERS)
         low, high = self._bins(proposal.edges_hz)
         own = slice(low // _BURST_BINS, -(-high // _BURST_BINS))
         weakest = max(float(level[:, own].max()) / _HOP_RANGE, self._burst_level)
@@ -294,16 +293,16 @@ class SignalSurvey:
         if bins := steady.take_line():
             yield bins, None
         # The third receiver may hear the signal below its noise. If it does not, the answer names the two that do.
-        if bins := _Spectrum(self._mean, self._rows * self._pooled, NEEDED - 1).take_band():
+        if bins := _Spectrum(self._mean, self._rows * self._pooled, FEWEST_RECEIVERS - 1).take_band():
             yield bins, None
 
     def _burst(self) -> tuple[Span, Span] | None:
         """Return the bins and rows of the strongest burst, or None. A burst may not show in the mean spectrum."""
         relative: Levels = np.multiply(self._power, (self._gain / np.maximum(self._mean, 1.0))[:, None])
         cells = _cells(relative)
-        if (cells > self._burst_level).sum(axis=0, dtype=np.int16).max() < min(NEEDED, len(cells)):
+        if (cells > self._burst_level).sum(axis=0, dtype=np.int16).max() < min(FEWEST_RECEIVERS, len(cells)):
             return None
-        row = int(common(cells, NEEDED).max(axis=-1).argmax())
+        row = int(common(cells, FEWEST_RECEIVERS).max(axis=-1).argmax())
         bins = _Spectrum(relative[:, row], self._pooled).take_band()
         return (bins, self._activity(bins).rows) if bins else None
 
@@ -344,12 +343,12 @@ class SignalSurvey:
 
     def _activity(self, bins: Span) -> _Activity:
         """Find the spectrogram rows in which the given bins contain a signal."""
-        weight, level, quiet, peak = band_levels(self._power, self._mean, self._gain, *bins, NEEDED)
+        weight, level, quiet, peak = band_levels(self._power, self._mean, self._gain, *bins, FEWEST_RECEIVERS)
         least = quiet * max(_BURST, math.exp(_ROW_SIGMAS / math.sqrt((bins[1] - bins[0]) * self._pooled)))
         if peak <= least:
             return _Activity((0, self._rows), self._rows // 2)
         # A pause has level 1 plus that of spurs, or less if a burst that fills the band has raised the floor.
-        spurs = float(common(np.vecdot(weight, self._power[:, :, bins[0] : bins[1]].min(axis=1)), NEEDED))
+        spurs = float(common(np.vecdot(weight, self._power[:, :, bins[0] : bins[1]].min(axis=1)), FEWEST_RECEIVERS))
         noise = min(quiet, 1.0 + spurs)
         active = level > max(min(math.sqrt(peak * noise), _ACTIVE_LEVEL * noise), peak / _DYNAMIC_RANGE)
         # The burst is the run of rows with the greatest sum, where active rows gain and pauses cost.
@@ -370,7 +369,7 @@ class _Spectrum:
         needed: number of receivers that must have a signal.
     """
 
-    def __init__(self, levels: Levels, frames: int, needed: int = NEEDED) -> None:
+    def __init__(self, levels: Levels, frames: int, needed: int = FEWEST_RECEIVERS) -> None:
         self._level, self._smooth, self._floor = common_spectrum(levels, needed, _MEDIAN_BINS // 2)
         self._scatter = 1 / math.sqrt(frames)
         self._free = np.ones(len(self._level), bool)

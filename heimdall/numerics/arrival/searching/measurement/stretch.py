@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from heimdall.numerics.arrival.bins import TINY, Floats, chi2_about_mean, largest
-from heimdall.numerics.arrival.searching.detection.survey import NEEDED
 from heimdall.numerics.arrival.searching.measurement.delays import Delays
 from heimdall.numerics.arrival.searching.measurement.segments import combined
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 
 _PRIOR_ODDS: Final = 0.5
 """Prior odds that a receiver's frequency offset is accompanied by a drift in its delay.
@@ -109,7 +109,7 @@ def at_first_sample(parts: Sequence[Delays], stretch: Floats, resampled: Floats,
         time_s = sum((weight * delays.blocks.time_s).tolist()) / sum(weight.tolist())
         added_s2 = chance * (1 - chance) * time_s**2 * stretch * stretch
         if may_fly:  # Make the ellipse cover the distance travelled since the first sample.
-            added_s2 += chance * np.square(np.clip(stretch, -_FASTEST, _FASTEST) * time_s).sum() / NEEDED
+            added_s2 += chance * np.square(np.clip(stretch, -_FASTEST, _FASTEST) * time_s).sum() / FEWEST_RECEIVERS
         bias_s2 = delays.bias_s2 - explained * delays.drift_s2 + added_s2
         moved.append(replace(delays, lag_s=delays.lag_s - left * time_s, bias_s2=bias_s2))
     return combined(moved)

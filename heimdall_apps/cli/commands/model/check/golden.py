@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 from heimdall.errors.jobs import JobError
 from heimdall.inference.contract.document import Golden
-from heimdall.inference.features.receiver_rows import Item
+from heimdall.inference.features.receiver_rows import AssignedCapture
 from heimdall.inference.model.golden import fix_deviation, in_tolerances
 from heimdall.inference.model.model import Model, Outputs
 from heimdall.inference.model.outputs import Estimates
@@ -50,7 +50,7 @@ def golden_answers(model: Model) -> Iterator[tuple[Outputs, Estimates]]:
                 yield run_batch(model, _alone(model, item))
 
 
-def _alone(model: Model, item: Item) -> Batch:
+def _alone(model: Model, item: AssignedCapture) -> Batch:
     return Batch(("golden",), model.features(item), (item.rows.origin,))
 
 

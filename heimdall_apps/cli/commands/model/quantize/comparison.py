@@ -27,7 +27,7 @@ _TRIAL_S: Final = 0.05
 """Shortest CPU time of a trial. Windows counts CPU time in steps of 16 ms."""
 
 
-class Answer(NamedTuple):
+class Prediction(NamedTuple):
     """A model's raw outputs for one item, and its fix. The fix is None if it is not valid."""
 
     outputs: Outputs
@@ -37,16 +37,16 @@ class Answer(NamedTuple):
 class Pair(NamedTuple):
     """The answers of both models for one item, and its ground truth if it has one."""
 
-    original: Answer
-    quantised: Answer
+    original: Prediction
+    quantised: Prediction
     label: Label | None
 
 
-def answer(model: Model, example: Example) -> Answer:
+def answer(model: Model, example: Example) -> Prediction:
     """Run a model on one example. Raise RuntimeError if the graph fails."""
     outputs = model.session.run(model.contract.outputs, stacked(model.contract, [example.features.inputs]))
     estimates = model.read(outputs, [example.features.origin])
-    return Answer(outputs, None if estimates.faults[0] else estimates.items[0])
+    return Prediction(outputs, None if estimates.faults[0] else estimates.items[0])
 
 
 def shift_of(pairs: Sequence[Pair]) -> Shift | None:

@@ -38,10 +38,9 @@ structlog.configure(
 # A shell script's background jobs ignore SIGINT, and the commands that tests start would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# The servers need Linux. Elsewhere, only the client's unit tests are run.
+# The servers need Linux. Elsewhere, only the tests in portable.txt are run.
 _SERVERS = ["tests.support.clean_logs", "tests.support.shared_brokers", "tests.support.stack", "tests.support.worlds"]
 pytest_plugins = [*_SERVERS, "tests.support.shared_startup"] if sys.platform == "linux" else []
-collect_ignore = [] if sys.platform == "linux" else ["unit/client/test_outcomes.py"]
 
 
 SLOW = (
@@ -57,25 +56,25 @@ SLOW = (
     "acceptance/test_*abuse.py",
     "acceptance/test_hostile.py",
     "integration/test_tls.py",
-    "integration/test_dead_diagnostics.py",
+    "integration/worker/amqp/test_dead_diagnostics.py",
 )
 """Patterns of files whose tests are all slow: tests of tooling, deployment, browsers and special servers."""
 COVERED = (
-    "integration/test_beacons.py",
-    "integration/test_doctor.py",
-    "integration/test_garbage.py",
-    "integration/test_model_command.py",
-    "integration/test_one_api.py",
+    "integration/worker/feedback/test_beacons.py",
+    "integration/heimdall_apps/cli/commands/doctor/test_doctor.py",
+    "integration/worker/test_garbage.py",
+    "integration/heimdall_apps/cli/commands/model/test_model_command.py",
+    "integration/heimdall/client/test_one_api.py",
     "integration/test_several_nodes.py",
-    "integration/test_top.py",
+    "integration/heimdall_apps/cli/commands/top/test_top.py",
     "integration/test_ways.py",
-    "unit/band/test_monitor.py",
-    "unit/commands/ctl/test_ctl.py",
-    "unit/commands/model/test_stated.py",
-    "unit/files/test_locating_cases.py",
-    "unit/rollout/test_logged_versions.py",
-    "unit/steps/test_recordings.py",
-    "unit/steps/test_stamps_everywhere.py",
+    "unit/heimdall/client/band/test_monitor.py",
+    "unit/heimdall_apps/cli/commands/ctl/test_ctl.py",
+    "unit/heimdall_apps/cli/commands/model/init/test_stated.py",
+    "unit/heimdall_apps/cli/commands/test_locating_cases.py",
+    "unit/worker/rollout/test_logged_versions.py",
+    "unit/heimdall/client/steps/test_recordings.py",
+    "unit/heimdall/client/steps/test_stamps_everywhere.py",
 )
 """Files that are too slow for the quick test run but are included in the coverage run.
 

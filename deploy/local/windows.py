@@ -26,7 +26,7 @@ _ENVIRONMENT: Final = {
 }
 _COMMAND: Final = f"""
 command -v wine > /dev/null || {{ apt-get update && apt-get install -y --no-install-recommends wine wine64; }} || exit
-wine /{_FOLDER}/python.exe -m pytest -q -p no:cacheprovider --timeout 120 tests/unit/client
+wine /{_FOLDER}/python.exe -m pytest -q -p no:cacheprovider --timeout 120 @tests/portable.txt
 """
 
 

@@ -4,7 +4,6 @@ import asyncio
 import json
 import re
 import time
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 from uuid import uuid4
@@ -22,11 +21,11 @@ from tests.support.amqp10 import (
     need_rabbitmq,
     proton,
 )
+from tests.support.checkout import ROOT
 from tests.support.models import metadata, tone
 from tests.support.stack import management
 from tests.support.station import Station, publisher
 
-ROOT = Path(__file__).parents[2]
 JOBS = 1000
 CULPRIT_AT = 500
 

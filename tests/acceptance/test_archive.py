@@ -14,9 +14,10 @@ import psycopg
 import pytest
 
 from tests.acceptance.test_dead_letters import sender
+from tests.support.checkout import ROOT
 from tests.support.models import metadata, tone
 from tests.support.own_servers import needs_own_servers
-from tests.support.pages import ROOT, blocks
+from tests.support.pages import blocks
 from tests.support.postgres import running_postgres
 from tests.support.secured import secured_servers
 from tests.support.station import station

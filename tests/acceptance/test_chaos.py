@@ -13,6 +13,7 @@ from tests.chaos.run import run_one
 from tests.chaos.scenarios import QUICK
 from tests.chaos.site import Site, site
 from tests.chaos.world import Scale
+from tests.support.checkout import ROOT
 from tests.support.own_servers import needs_own_servers
 
 pytestmark = [pytest.mark.slow, needs_own_servers]
@@ -21,7 +22,6 @@ REGISTRY_DOWN = 15
 REDIS_FAILS_OVER = 25
 EXCHANGE_DELETED = 40
 CLUSTER_PRIMARY_KILLED = 47
-ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.fixture(scope="session")

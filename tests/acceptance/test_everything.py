@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 from itertools import count
-from pathlib import Path
 from unittest.mock import patch
 from urllib.parse import urlsplit
 
@@ -17,7 +16,8 @@ from typer.testing import CliRunner
 import heimdall
 from heimdall.client.outcomes import Outcomes
 from heimdall_apps.cli.main import app
-from tests.integration.test_tracing import collector  # noqa: F401
+from tests.integration.worker.telemetry.test_tracing import collector  # noqa: F401
+from tests.support.checkout import ROOT
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.own_servers import given_by_url
 from tests.support.station import Station
@@ -31,7 +31,7 @@ pytestmark = [
     pytest.mark.skipif(given_by_url(), reason="`up` starts its own"),
 ]
 
-SCENE = Path(__file__).parents[2] / "examples/scene.sigmf-meta"
+SCENE = ROOT / "examples/scene.sigmf-meta"
 TRANSMITTER = (45.11, 7.53)
 BACKLOG = 40
 PATIENCE_S = 300.0

@@ -17,7 +17,8 @@ from onnx import TensorProto, helper, numpy_helper
 
 from heimdall.inference.model.files import file_digest
 from heimdall.numerics.geo.wgs84 import wgs84_to_enu
-from tests.support.pages import ROOT, Block, Terminal, blocks
+from tests.support.checkout import ROOT
+from tests.support.pages import Block, Terminal, blocks
 from tests.support.station import Station
 
 NEW_NETWORK = {

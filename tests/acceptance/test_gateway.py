@@ -19,6 +19,7 @@ import psutil
 import pytest
 
 from heimdall_apps.stack.broker import BrokerServer, rabbitmq
+from tests.support.checkout import ROOT
 from tests.support.gateways import ALICE, BOB, OPERATOR, RunningGateway, running_gateway, write_tokens
 from tests.support.models import metadata, tone
 from tests.support.station import PATIENCE_S, Station, station
@@ -26,7 +27,6 @@ from tests.support.waiting import until
 from tests.support.worlds import copied_registry
 
 pytestmark = pytest.mark.slow
-ROOT = Path(__file__).parents[2]
 PREDICT, RESULTS = "/api/v1/inference/predict", "/api/v1/results"
 MIB = 1024 * 1024
 

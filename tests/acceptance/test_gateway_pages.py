@@ -20,10 +20,11 @@ from heimdall import load
 from heimdall_apps.stack.broker import BrokerServer
 from heimdall_apps.stack.ports import PortLease
 from heimdall_apps.stack.store import RedisServer
+from tests.support.checkout import ROOT
 from tests.support.gateways import ALICE, RunningGateway, running_gateway, write_tokens
 from tests.support.map_page import requested
 from tests.support.nginx import documented_location, running_nginx
-from tests.support.pages import ROOT, Terminal, blocks
+from tests.support.pages import Terminal, blocks
 from tests.support.station import PATIENCE_S, Station
 from tests.support.waiting import wait_until
 from tests.support.worlds import serving_station

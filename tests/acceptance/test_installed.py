@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from heimdall.numerics.geo.wgs84 import geodesic_distance_m
+from tests.support.checkout import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
-ROOT = Path(__file__).resolve().parents[2]
 UV = str(Path(sys.executable).with_name("uv"))
 NOBODY = {"user": 65534, "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
 DCF77 = (50.0152, 9.0112)

@@ -12,10 +12,10 @@ import pytest
 
 from heimdall.inference.builtin import BUILTIN
 from heimdall.inference.builtin.graph import Graph, Symbol
+from tests.support.checkout import ROOT
 from tests.support.station import publisher, station
 from tests.support.waiting import until
 
-ROOT = Path(__file__).parents[2]
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1200)]
 
 

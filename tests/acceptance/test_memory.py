@@ -15,7 +15,7 @@ from bench.workloads import WORKLOADS
 from heimdall import HeimdallClient, LocalizationResult, load
 from heimdall.inference.builtin import BUILTIN
 from tests.support.bad_jobs import BAD_JOBS
-from tests.support.manifests import ROOT
+from tests.support.checkout import ROOT
 from tests.support.models import tone
 from tests.support.station import AS_IN_SERVICE, PATIENCE_S, Publisher, Station, publisher
 from tests.support.waiting import until

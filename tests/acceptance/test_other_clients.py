@@ -10,10 +10,10 @@ from uuid import uuid4
 
 import pytest
 
+from tests.support.checkout import ROOT
 from tests.support.models import metadata, tone
 from tests.support.station import Station
 
-ROOT = Path(__file__).parents[2]
 NODE_CLIENT = ROOT / "tests/support/node"
 LIMIT_S = 300
 pytestmark = pytest.mark.slow

@@ -10,7 +10,8 @@ import pytest
 from geographiclib.geodesic import Geodesic
 
 from examples.map.browser import browser, counts
-from tests.support.pages import ROOT, blocks
+from tests.support.checkout import ROOT
+from tests.support.pages import blocks
 from tests.support.up import heimdall_up, terminal
 from tests.support.waiting import wait_until
 

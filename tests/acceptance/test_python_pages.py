@@ -10,7 +10,8 @@ import pytest
 
 import heimdall
 from heimdall.inference.builtin import BUILTIN
-from tests.support.pages import ROOT, blocks
+from tests.support.checkout import ROOT
+from tests.support.pages import blocks
 from tests.support.station import command
 from tests.support.wheels import install_wheel
 

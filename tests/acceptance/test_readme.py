@@ -8,7 +8,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.support.pages import ROOT, Block, Terminal, blocks
+from tests.support.checkout import ROOT
+from tests.support.pages import Block, Terminal, blocks
 from tests.support.station import Station
 
 pytestmark = pytest.mark.slow

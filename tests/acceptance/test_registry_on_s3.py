@@ -7,7 +7,8 @@ import pytest
 
 from heimdall.inference.model.files import file_digest
 from tests.chaos.passages import through
-from tests.support.mlflow_server import ROOT, mlflow_server
+from tests.support.checkout import ROOT
+from tests.support.mlflow_server import mlflow_server
 from tests.support.object_store import ObjectStore, object_store
 from worker.rollout.registry.client import Registry
 

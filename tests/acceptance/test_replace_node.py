@@ -7,7 +7,7 @@ import pytest
 
 from tests.chaos import cluster
 from tests.chaos.broker_side import JOBS
-from tests.support.pages import ROOT
+from tests.support.checkout import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -2,7 +2,6 @@
 
 import json
 from itertools import cycle
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 from uuid import uuid4
@@ -13,6 +12,7 @@ from jsonschema_rs import Draft202012Validator
 
 from heimdall_apps.stack.broker import BrokerServer
 from tests.support.bad_jobs import BAD_JOBS, NOT_DEAD
+from tests.support.checkout import ROOT
 from tests.support.models import metadata, tone
 from tests.support.rfc7946 import assert_rfc7946
 from tests.support.stack import management
@@ -21,7 +21,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
-SCHEMAS = Path(__file__).resolve().parents[2] / "schemas"
+SCHEMAS = ROOT / "schemas"
 RESULT, BATCH_RESULT, PROBLEM = (
     Draft202012Validator(json.loads((SCHEMAS / f"{name}.schema.json").read_text()))
     for name in ("result", "batch-result", "problem")

@@ -12,7 +12,8 @@ from heimdall.inference.parsing.reading import read_sigmf
 from heimdall.simulation.network import TORINO
 from heimdall.simulation.scenes import fresh_scenes
 from heimdall.wire.labels import TRUTH, Annotation
-from tests.support.pages import ROOT, blocks
+from tests.support.checkout import ROOT
+from tests.support.pages import blocks
 from worker.feedback.kept import KeptJob
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1800)]

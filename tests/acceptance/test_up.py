@@ -5,7 +5,6 @@ import re
 import shutil
 import signal
 import subprocess
-from pathlib import Path
 
 import httpx
 import psutil
@@ -17,6 +16,7 @@ from heimdall_apps.demo import TORINO_MODEL
 from heimdall_apps.stack import store
 from heimdall_apps.stack.kept.folder import open_folder
 from heimdall_apps.stack.service import read_page
+from tests.support.checkout import ROOT
 from tests.support.own_servers import given_by_url
 from tests.support.up import heimdall_up, terminal
 from tests.support.waiting import wait_until
@@ -28,7 +28,7 @@ pytestmark = [
     pytest.mark.skipif(given_by_url(), reason="`up` starts its own"),
 ]
 
-SCENE = str(Path(__file__).parents[2] / "examples/scene.sigmf-meta")
+SCENE = str(ROOT / "examples/scene.sigmf-meta")
 
 
 @pytest.fixture(autouse=True)

@@ -4,12 +4,12 @@ import os
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
+from tests.support.checkout import ROOT
+
 pytestmark = pytest.mark.slow
-ROOT = Path(__file__).parents[2]
 LOCATE = f"""
 import heimdall
 fix = heimdall.locate(heimdall.load({str(ROOT / "examples/scene.sigmf-meta")!r}))

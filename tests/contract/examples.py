@@ -3,12 +3,12 @@
 import json
 import re
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import jsonschema_rs
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.checkout import ROOT
+
 _BLOCK = re.compile(r"(?:<!-- schema: (?P<schema>[a-z-]+) -->\n)?```json\n(?P<text>.*?)\n```", re.DOTALL)
 PAGES = (*sorted(ROOT.glob("docs/**/*.md")), ROOT / "schemas/heimdall.sigmf-ext.md")
 

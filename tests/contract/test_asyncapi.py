@@ -7,7 +7,7 @@ import yaml
 
 from heimdall.wire import control, events, job
 from heimdall.wire.job import UNROUTED
-from tests.contract.examples import ROOT
+from tests.support.checkout import ROOT
 from worker.amqp.topology import DEAD, TOO_LARGE
 
 DOCUMENT = yaml.safe_load((ROOT / "schemas/asyncapi.yaml").read_text(encoding="utf-8"))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
-from tests.contract.examples import ROOT
+from tests.support.checkout import ROOT
 from worker.config import ENV_PREFIX, Settings
 
 PAGE = (ROOT / "docs/configuration.md").read_text(encoding="utf-8")

@@ -28,8 +28,9 @@ from heimdall_apps.stack import store
 from heimdall_apps.stack.broker import ALONE
 from heimdall_apps.stack.conda import VERSIONS
 from heimdall_apps.stack.rabbit_node import SOCKET_ARGUMENTS
+from tests.support.checkout import ROOT
 from tests.support.composed import Service
-from tests.support.manifests import ROOT, amount
+from tests.support.manifests import amount
 from tests.support.secured import settings_of
 from tests.support.services import NOBODY
 from worker.config import ENV_PREFIX, Settings, ignored_variables

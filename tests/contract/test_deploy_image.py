@@ -6,8 +6,8 @@ from fnmatch import fnmatch
 
 from deploy.local.image import TARGETS, TRIALS, Image
 from heimdall_apps.cli.loading import COMMANDS
+from tests.support.checkout import ROOT
 from tests.support.composed import SERVICES
-from tests.support.manifests import ROOT
 from worker.config import ENV_PREFIX, Settings
 
 TEXT = (ROOT / "deploy/Dockerfile").read_text(encoding="utf-8").replace("\\\n", " ")

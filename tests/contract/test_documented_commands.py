@@ -13,7 +13,8 @@ import pytest
 import typer.main
 
 from heimdall_apps.cli.main import app
-from tests.contract.examples import PAGES, ROOT
+from tests.contract.examples import PAGES
+from tests.support.checkout import ROOT
 
 BLOCK = re.compile(r"^```(sh|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 ELSEWHERE = {"torch"}

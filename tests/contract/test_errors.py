@@ -2,7 +2,7 @@
 
 from heimdall.errors.jobs import JobError
 from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem, error_row
-from tests.contract.examples import ROOT
+from tests.support.checkout import ROOT
 
 
 def job_errors() -> list[type[JobError]]:

@@ -8,7 +8,7 @@ import typer.main
 from typer.testing import CliRunner
 
 from heimdall_apps.cli.main import app
-from tests.contract.examples import ROOT
+from tests.support.checkout import ROOT
 
 COMMANDS = typer.main.get_command(app)
 PYTHON_TYPE = re.compile(r"<(?:bool|str|int|float|path|file|directory|list\[)[^>]*>")

@@ -13,7 +13,8 @@ import pytest
 import heimdall
 from heimdall.inputs.files import formats
 from heimdall.simulation.situations import Situation, simulate
-from tests.support.pages import ROOT, blocks
+from tests.support.checkout import ROOT
+from tests.support.pages import blocks
 from tests.support.up import terminal
 from worker.config import Settings
 

@@ -5,7 +5,7 @@ import re
 from prometheus_client.parser import text_string_to_metric_families
 
 from docs.tables import LABELS
-from tests.contract.examples import ROOT
+from tests.support.checkout import ROOT
 from tests.support.metrics import UPSTREAM
 from worker.telemetry.metrics import Metrics
 

@@ -13,7 +13,8 @@ from heimdall.errors import ModelRejected
 from heimdall.inference.contract.document import METADATA_KEY, ModelContract
 from heimdall.inference.contract.inputs import FEATURE_AXES
 from heimdall.inference.model.files import MODEL_NAME, file_digest
-from tests.contract.examples import ROOT, by_schema
+from tests.contract.examples import by_schema
+from tests.support.checkout import ROOT
 from worker.rollout.load.loading import LoadOptions, load_version
 from worker.rollout.versions import ModelVersion, VersionRecord
 

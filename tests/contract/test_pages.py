@@ -13,7 +13,8 @@ from heimdall_apps.cli.commands.gateway import app as gateway
 from heimdall_apps.stack import broker, source, store
 from heimdall_apps.stack.up_state import DIRECTORY_VARIABLE
 from heimdall_apps.web.access import TOKEN_VARIABLE
-from tests.contract.examples import PAGES, ROOT
+from tests.contract.examples import PAGES
+from tests.support.checkout import ROOT
 from worker.config import ENV_PREFIX, Settings
 from worker.operate.health import OBSTACLES
 
@@ -85,7 +86,9 @@ def anchors(file: Path) -> set[str]:
 
 
 def test_architecture_names_every_top_level_module() -> None:
-    """docs/architecture.md mentions each module at the root of the library and of the worker."""
+    """docs/architecture.md mentions each module at the root of the three packages."""
     page = (ROOT / "docs/architecture.md").read_text(encoding="utf-8")
-    modules = [file.name for package in ("heimdall", "worker") for file in (ROOT / package).glob("[a-z]*.py")]
+    modules = [
+        file.name for package in ("heimdall", "heimdall_apps", "worker") for file in (ROOT / package).glob("[a-z]*.py")
+    ]
     assert [name for name in modules if f"`{name}`" not in page] == []

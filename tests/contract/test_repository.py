@@ -2,15 +2,14 @@
 
 import re
 import tomllib
-from pathlib import Path
 
 import pytest
 import yaml
 from packaging.requirements import Requirement
 
+from tests.support.checkout import ROOT
 from tests.support.json_schemas import check_jsonschema
 
-ROOT = Path(__file__).resolve().parents[2]
 READ_BY = {
     ".github/workflows/audit.yml": "vendor.github-workflows",
     ".github/workflows/ci.yml": "vendor.github-workflows",
@@ -43,6 +42,20 @@ def test_release_is_published_only_after_the_tests():
     jobs = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())["jobs"]
     assert jobs["test"]["steps"][-1]["run"].endswith(".ci/run")
     assert (jobs["build"]["needs"], jobs["publish"]["needs"]) == ("test", "build")
+
+
+def test_portable_tests_exist():
+    """Only Windows and macOS read this list, so a moved file would otherwise show late."""
+    listed = (ROOT / "tests/portable.txt").read_text().splitlines()
+    assert listed
+    assert [name for name in listed if not (ROOT / name).is_file()] == []
+
+
+def test_folders_of_tests_mirror_the_packages():
+    """A folder of unit or integration tests has the path of the code that it tests."""
+    for tier in (ROOT / "tests/unit", ROOT / "tests/integration"):
+        folders = {file.parent.relative_to(tier) for file in tier.rglob("test_*.py")}
+        assert {str(folder) for folder in folders if not (ROOT / folder).is_dir()} <= {"chaos"}
 
 
 def test_citation_file_has_the_package_version():

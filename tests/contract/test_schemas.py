@@ -10,7 +10,8 @@ from docs.json_schemas import ID_PREFIX, SCHEMAS, WireSchema
 from heimdall.errors.jobs import JobError
 from heimdall.inference.parsing.reading import read_json
 from heimdall.wire.sigmf import SigmfMetadata
-from tests.contract.examples import ROOT, Example, by_schema, example, examples, schema
+from tests.contract.examples import Example, by_schema, example, examples, schema
+from tests.support.checkout import ROOT
 from tests.support.json_schemas import check_jsonschema
 
 BY_NAME = {wire.name: wire for wire in SCHEMAS}

@@ -8,7 +8,7 @@ from aio_pika import ExchangeType
 from aio_pika.abc import AbstractChannel
 from aiormq.exceptions import ChannelAccessRefused, ChannelNotFoundEntity
 
-from tests.contract.examples import ROOT
+from tests.support.checkout import ROOT
 from worker.amqp.topology import Topology
 from worker.config import Settings
 

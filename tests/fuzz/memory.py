@@ -8,7 +8,7 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from tests.unit.jobs.messages import Message
+from tests.support.incoming_messages import Message
 from worker.amqp.protocol.ledger import AckLedger
 from worker.amqp.protocol.publishing import Confirm
 from worker.amqp.topology import DEAD

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from heimdall.wire.problems import ERROR_TABLE, Disposition, ErrorCode
 from tests.fuzz.memory import PREFETCH, MemoryBroker, MemoryStore
 from tests.support.graphs import Shape, load, tone
-from tests.unit.jobs.messages import sigmf_message
+from tests.support.incoming_messages import sigmf_message
 from worker.amqp import dead_letters
 from worker.amqp.flow import Flow
 from worker.batch.fallback.fault_check import FaultCheck

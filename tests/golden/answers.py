@@ -16,8 +16,8 @@ import numpy as np
 
 from heimdall.errors.jobs import Expired
 from tests.support.graphs import Shape, load, tone
+from tests.support.incoming_messages import Message, sigmf_message
 from tests.support.runs import admitted, answers_to
-from tests.unit.jobs.messages import Message, sigmf_message
 from worker.batch.admission import RefusedJob
 from worker.batch.messages import event_bodies
 from worker.rollout.versions import ModelVersion

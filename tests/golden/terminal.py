@@ -24,7 +24,7 @@ from heimdall_apps.cli.commands.top.figures import WorkerRates
 from heimdall_apps.cli.commands.top.sources import QueueFigures, View, WorkerFigures
 from heimdall_apps.cli.commands.top.view import render
 from heimdall_apps.cli.options.outputs import OutputOptions
-from tests.unit.client.fakes import describe_result, result
+from tests.support.fake_worker import describe_result, result
 
 FOLDER: Final = Path(__file__).parent / "terminals"
 COLUMNS: Final = 80

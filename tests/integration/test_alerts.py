@@ -9,9 +9,9 @@ import yaml
 
 from deploy.local.prometheus import promtool
 from heimdall_apps.stack.errors import LocalStackError
+from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.slow
-ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "deploy/prometheus"
 ALL_RULES = yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"][0]["rules"]
 RULES = [rule for rule in ALL_RULES if "alert" in rule]

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from heimdall import Capture, CaptureError, HeimdallClient, LocalizationError, Locator, load
+from tests.support.checkout import ROOT
 from tests.support.models import SAMPLE_RATE, metadata, tone
-from tests.support.pages import ROOT
 from tests.support.station import Publisher, Station
 
 CONTEXT = {"task": 2**63, "by": "Zoë", "tags": [None, 1.5], "padding": "x" * 800}

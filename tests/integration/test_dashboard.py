@@ -22,6 +22,7 @@ from heimdall_apps.stack import rabbit_node
 from heimdall_apps.stack.broker import BrokerServer, rabbitmq
 from heimdall_apps.stack.ports import PortLease
 from heimdall_apps.stack.store import RedisServer
+from tests.support.checkout import ROOT
 from tests.support.metrics import page, value
 from tests.support.models import LATITUDE, expected_position, tone, write_model
 from tests.support.stack import fresh_database
@@ -31,7 +32,6 @@ from tests.support.worlds import copied_registry
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
 DASHBOARD = json.loads((ROOT / "deploy/grafana/dashboards/worker.json").read_text())
 DEPLOYED = yaml.safe_load((ROOT / "deploy/prometheus/prometheus.yml").read_text())
 RULES = ROOT / "deploy/prometheus/alerts.yml"

@@ -15,10 +15,10 @@ import yaml
 
 from deploy.local.prometheus import promtool
 from heimdall.client.transport.job_message import MAX_BODY_BYTES
+from tests.support.checkout import ROOT
 from worker.config import Settings
 from worker.operate.processes.count import needed_memory
 
-ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/deployment.md").read_text(encoding="utf-8")
 
 

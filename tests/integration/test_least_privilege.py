@@ -13,7 +13,7 @@ from click.testing import Result
 from typer.testing import CliRunner
 
 from heimdall_apps.cli.commands.top.cli import app
-from tests.integration.test_doctor import doctor
+from tests.integration.heimdall_apps.cli.commands.doctor.test_doctor import doctor
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import metadata, tone
 from tests.support.secured import DEFINITIONS, Secured

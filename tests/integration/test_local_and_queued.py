@@ -1,7 +1,6 @@
 """A job gets the same answer in this process as from a worker."""
 
 from dataclasses import replace
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -12,10 +11,11 @@ from heimdall.errors import LocalizationError
 from heimdall.inference.builtin import BUILTIN
 from heimdall.wire.problems import QUIET_CHANNEL, Problem
 from tests.support.captures import simulated, windows
+from tests.support.checkout import ROOT
 from tests.support.networks import Layout
 from tests.support.station import command
 
-EXAMPLES = Path(__file__).parents[2] / "examples" / "models"
+EXAMPLES = ROOT / "examples" / "models"
 MAY_DIFFER = {
     *("timestamp", "age_ms", "timings_ms", "inference_time_ms", "total_time_ms", "samples_per_second"),
     *("publisher", "input_digest"),  # The digest covers the publisher.

@@ -6,7 +6,6 @@ import json
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -19,12 +18,13 @@ from redis.exceptions import NoPermissionError
 
 from heimdall.infra.redis.client import _SET_NEW
 from heimdall_apps.cli.commands.dead.replay import _TAKE_IF_SAME
+from tests.support.checkout import ROOT
 from tests.support.secured import DEFINITIONS, Secured, with_login
 from worker.feedback.trial.evidence import _REPLACE
 from worker.store.shares import _FILL
 
 pytestmark = pytest.mark.slow
-PAGE = (Path(__file__).parents[2] / "docs/permissions.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/permissions.md").read_text(encoding="utf-8")
 ACCESS_REFUSED, PRECONDITION_FAILED = 403, 406
 UNAUTHORIZED = 401
 REFUSED = {ACCESS_REFUSED, PRECONDITION_FAILED}
@@ -316,7 +316,7 @@ def test_every_deployed_user_is_tested() -> None:
 
     The exceptions are the administrator and Redis's internal users, which have their own tests.
     """
-    deploy = Path(__file__).parents[2] / "deploy"
+    deploy = ROOT / "deploy"
     definitions = json.loads((deploy / "rabbitmq/definitions.json").read_text(encoding="utf-8"))
     assert {user["name"] for user in definitions["users"]} - {"heimdall"} == {user for _, user, _ in AMQP_CELLS}
     named = set(re.findall(r"^user (\w+)", (deploy / "redis/users.acl").read_text(encoding="utf-8"), re.MULTILINE))

@@ -5,7 +5,6 @@ import json
 import os
 import sys
 from contextlib import ExitStack, aclosing, asynccontextmanager, suppress
-from pathlib import Path
 
 import aio_pika
 import numpy as np
@@ -20,18 +19,19 @@ from heimdall.infra.rabbitmq.connect import open_connection
 from heimdall_apps.cli.commands.doctor.service import answers
 from heimdall_apps.cli.console.finding import State
 from heimdall_apps.stack.broker import rabbitmq
+from tests.support.checkout import ROOT
+from tests.support.fake_worker import Proxy, capture, fake_worker
 from tests.support.gateways import OPERATOR, running_gateway, write_tokens
 from tests.support.models import metadata, tone
 from tests.support.own_servers import needs_own_servers
 from tests.support.services import running_service
 from tests.support.station import PATIENCE_S, Station, publisher
 from tests.support.waiting import until
-from tests.unit.client.fakes import Proxy, capture, fake_worker
 from worker.amqp import outbox
 from worker.amqp.protocol.publishing import WINDOW
 from worker.amqp.session import AmqpSession
 
-SCENE = str(Path(__file__).parents[2] / "examples/scene.sigmf-meta")
+SCENE = str(ROOT / "examples/scene.sigmf-meta")
 PUBLISH, DECLARE = b"\x00\x3c\x00\x28", b"\x00\x32\x00\x0a"
 """The class and method ids of Basic.Publish and Queue.Declare."""
 COMMANDS = (

@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 from heimdall.client.transport.control import open_fleet
 from heimdall_apps.cli.commands.ctl.cli import app as ctl
 from heimdall_apps.gateway.workers import ReloadOrder, reload
-from tests.integration.test_doctor import doctor
-from tests.integration.test_top import top
+from tests.integration.heimdall_apps.cli.commands.doctor.test_doctor import doctor
+from tests.integration.heimdall_apps.cli.commands.top.test_top import top
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.services import running_service
 from tests.support.stack import fresh_database

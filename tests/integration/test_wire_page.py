@@ -13,7 +13,7 @@ from tests.support.pages import Terminal, blocks
 from tests.support.secured import Secured
 from tests.support.station import station
 from tests.support.worlds import copied_registry
-from tests.unit.locating.test_channel_layout import TRANSMITTER, recordings, true_delays
+from tests.unit.heimdall.inference.quality.test_channel_layout import TRANSMITTER, recordings, true_delays
 from worker.rollout.registry.client import DIGEST_TAG
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]

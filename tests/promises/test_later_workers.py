@@ -9,7 +9,7 @@ from rich.console import Console
 from heimdall import ErrorCode, LocalizationError
 from heimdall.client.transport.replies import read_reply
 from heimdall.output.problems import describe_error
-from tests.unit.client.fakes import describe_result
+from tests.support.fake_worker import describe_result
 
 RELEASED = Path(__file__).parent / "released/eab9504"
 FIX = {"flags": ["jammed"], "warnings": [{"code": "aurora", "detail": "it glows", "more": 1}], "speed": 3}

@@ -1,6 +1,6 @@
 """Tests that `heimdall up` can use a data folder from an earlier release.
 
-The queues in such a folder are tested in `tests.unit.stack.test_kept`.
+The queues in such a folder are tested in `tests.unit.heimdall_apps.stack.kept.test_kept`.
 """
 
 import fcntl

@@ -7,7 +7,7 @@ import numpy as np
 from geographiclib.geodesic import Geodesic
 
 from heimdall.wire.result import LocalizationResult
-from tests.unit.client.fakes import ELLIPSE, result
+from tests.support.fake_worker import ELLIPSE, result
 
 EUROPE = ((50.0155, 9.0108), (46.5, 8.8), (51.5, 3.6), (52.4, 13.1))
 FIJI = ((-17.0, 179.95), (-18.1, 178.4), (-16.4, 179.4), (-18.2, -178.8))

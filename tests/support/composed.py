@@ -20,8 +20,8 @@ from typing import Any, Final
 import yaml
 
 from heimdall_apps.stack.process import OwnedProcess
+from tests.support.checkout import ROOT
 
-ROOT: Final = Path(__file__).parents[2]
 SERVICES: Final[dict[str, dict[str, Any]]] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
 DOCKERFILE: Final = (ROOT / "deploy/Dockerfile").read_text(encoding="utf-8").replace("\\\n", " ")
 NAMESPACES: Final = ("unshare", "--mount", "--net", "--uts", "--pid", "--fork", "--kill-child=KILL")

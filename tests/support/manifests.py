@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
-ROOT = Path(__file__).parents[2]
+from tests.support.checkout import ROOT
+
 KUBERNETES = ROOT / "deploy/kubernetes"
 OVERLAYS = ("small", "clustered")
 _OLDEST_KUSTOMIZE = 5

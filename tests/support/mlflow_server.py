@@ -11,8 +11,8 @@ from pathlib import Path
 from heimdall_apps.stack.ports import PortLease
 from heimdall_apps.stack.process import OwnedProcess
 from heimdall_apps.stack.service import read_page
+from tests.support.checkout import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 LOCK = ROOT / "deploy/requirements/mlflow.lock"
 READY_TIMEOUT_S = 300.0
 

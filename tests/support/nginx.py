@@ -13,7 +13,7 @@ from deploy.local import apt
 from heimdall_apps.stack.errors import MissingProgram
 from heimdall_apps.stack.ports import PortLease
 from heimdall_apps.stack.process import OwnedProcess
-from tests.support.pages import ROOT
+from tests.support.checkout import ROOT
 from tests.support.waiting import PATIENCE_S
 
 _CONFIGURATION = """

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.support.checkout import ROOT
 from tests.support.clean_logs import watch
 from tests.support.station import Station
 from tests.support.waiting import wait_until
 
-ROOT = Path(__file__).resolve().parents[2]
 _BLOCK = re.compile(r"<!-- run: ([^,>]+?)(, until Ctrl-C)? -->\n```(sh|python|js)\n(.*?)```", re.DOTALL)
 _INTERPRETERS = {
     "sh": ("bash", "-euc"),

@@ -14,9 +14,9 @@ from examples.powder.campus import FINAL, load_campus
 from examples.powder.model_file import sigmf_of
 from heimdall.inference.model.loading import load_model
 from heimdall.inference.model.session import SessionOptions
+from tests.support.incoming_messages import Message
 from tests.support.real_data import real_data
 from tests.support.runs import located
-from tests.unit.jobs.messages import Message
 from worker.feedback.receivers.readings import scene_of
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion

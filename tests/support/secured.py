@@ -17,11 +17,12 @@ from heimdall_apps.stack import conda, store
 from heimdall_apps.stack.broker import BrokerServer, rabbitmq
 from heimdall_apps.stack.ports import PortLease
 from heimdall_apps.stack.store import RedisServer
+from tests.support.checkout import ROOT
 from tests.support.composed import SERVICES
 from tests.support.own_servers import OWN_SERVERS, may_configure
 from tests.support.site_files import site_folder
 
-DEPLOY = Path(__file__).parents[2] / "deploy"
+DEPLOY = ROOT / "deploy"
 DEFINITIONS = site_folder() / "definitions.json"
 USERS_ACL = site_folder() / "users.acl"
 HOST = "localhost"

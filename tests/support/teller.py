@@ -9,7 +9,7 @@ import pytest
 
 from heimdall.wire.events import COMPLETE, EXCHANGE, FAILED
 from heimdall.wire.problems import ErrorCode
-from tests.unit.client.fakes import problem, result
+from tests.support.fake_worker import problem, result
 
 NOW = "2026-01-01T00:00:00Z"
 

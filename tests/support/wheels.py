@@ -8,7 +8,7 @@ import zipfile
 
 import pytest
 
-from tests.support.pages import ROOT
+from tests.support.checkout import ROOT
 
 
 def install_wheel(folder):

@@ -3,10 +3,10 @@
 import json
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
+from tests.support.checkout import ROOT
 from tests.support.clean_logs import complaints_in
 
 TRACEBACK = 'Traceback (most recent call last):\n  File "a.py", line 1\n    f()\nTypeError: numpy.float64'
@@ -55,6 +55,6 @@ def test_only_a_test_that_expects_a_traceback_passes(tmp_path):
     """The log is read even though the test has deleted it."""
     (tmp_path / "test_sample.py").write_text(SAMPLE)
     argv = [sys.executable, "-m", "pytest", "-p", "tests.support.clean_logs", "-rE", str(tmp_path / "test_sample.py")]
-    done = subprocess.run(argv, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
     errors = [line.split("::")[1].split()[0] for line in done.stdout.splitlines() if line.startswith("ERROR ")]
     assert errors == ["test_unaware", "test_mistaken"], done.stdout

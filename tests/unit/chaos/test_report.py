@@ -16,6 +16,7 @@ from tests.chaos.publish import PAGE, section
 from tests.chaos.report import Row, finished, row, summary, table, write
 from tests.chaos.scenarios import SCENARIOS
 from tests.chaos.world import Check, Scale, World
+from tests.support.checkout import ROOT
 
 CHECK = Check("recovery", "3 s", "≤ 10 s", holds=True)
 ROW = Row(1, "kills", "few", 100, 0, 0, 0, 3, 2, 0, 1.5, 9.0, (CHECK,))
@@ -127,7 +128,7 @@ def test_failed_scenario_is_named_in_the_manual() -> None:
 
 def test_manual_lists_every_scenario() -> None:
     """The table in docs/reliability.md matches the scenarios in the code."""
-    page = (Path(__file__).parents[3] / PAGE).read_text(encoding="utf-8")
+    page = (ROOT / PAGE).read_text(encoding="utf-8")
     listed = re.findall(r"^\|(\d+)\|([^|]+)\|", page, re.MULTILINE)
     assert listed == [(str(number), scenario.name) for number, scenario in SCENARIOS.items()]
 

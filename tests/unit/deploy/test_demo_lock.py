@@ -4,14 +4,13 @@ The packages go into the same environment that the tests use, and their dependen
 """
 
 import tomllib
-from pathlib import Path
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from deploy.local.locks import pins
+from tests.support.checkout import ROOT
 
-ROOT = Path(__file__).parents[3]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 
 

@@ -1,11 +1,12 @@
 import shutil
-from pathlib import Path
 
 import nbformat
 import pytest
 from nbclient import NotebookClient
 
-EXAMPLES = Path(__file__).parents[3] / "examples"
+from tests.support.checkout import ROOT
+
+EXAMPLES = ROOT / "examples"
 
 
 @pytest.mark.slow

@@ -213,7 +213,7 @@ def report_outcomes(report: InputReport, outcomes: Sequence[CompletedTransmissio
 
 
 def answered(name: str, answer: Result | Problem) -> CompletedTransmission:
-    """Wrap the reply to a job that another program published as an `CompletedTransmission`.
+    """Wrap the reply to a job that another program published as a `CompletedTransmission`.
 
     The job's `session_id` is used as the transmitter's name.
     """

@@ -4,14 +4,14 @@
 |-----------------------------------------------------|----------------------------------------------------|
 | `id`, `name`, `receiver` or `station`               | the first is the id; the others are further names  |
 | `callsign`, `serial`                                | further names; the id if there is no other         |
-| `latitude` or `lat`                                 | degrees north, WGS84; see `heimdall.numerics.geo.degrees`   |
+| `latitude` or `lat`                                 | degrees north, WGS84; see `numerics.geo.degrees`   |
 | `longitude`, `lon`, `lng` or `long`                 | degrees east                                       |
 | `altitude`, `alt`, `altitude_m` or `elevation`      | metres; optional                                   |
 | `height` or `height_m`                              | the altitude, if no other column gives it          |
 | `locator`                                           | Maidenhead, instead of latitude and longitude      |
 | `x_m`, `y_m`, `z_m`                                 | local metres, instead of these; also `_cm`, `_mm`  |
 | `time_error_ns`, `time_sigma_ns`, `full_scale_dbm`  | as in `heimdall:receivers`; optional               |
-| `clock_…`, `frequency_error_ppm`                    | see `heimdall.inputs.receivers.clock_cells`; optional     |
+| `clock_…`, `frequency_error_ppm`                    | see the module `clock_cells`; optional             |
 """
 
 import csv

@@ -1,7 +1,8 @@
 // Where positions lie on the map: in the world, or in a local frame in metres.
 //
-// Results give local positions as degrees around 0° N 0° E (heimdall/numerics/geo/local_frame.py). They have no place in the
-// world or in another frame, so the map shows one frame at a time. A local frame is named "x,y", after its origin.
+// Results give local positions as degrees around 0° N 0° E (heimdall/numerics/geo/local_frame.py). They have no place
+// in the world or in another frame, so the map shows one frame at a time. A local frame is named "x,y", after its
+// origin.
 //
 // The world repeats to the east and west. Everything is drawn in the copy nearest to the centre of the view, so that a
 // network across 180° stays whole.

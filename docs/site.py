@@ -19,7 +19,7 @@ import typer.main
 from typer.cli import get_docs_for_click
 
 from docs.api import api_page
-from heimdall_apps.cli.loading import LazyCommands
+from heimdall_apps.cli.command_table import LazyCommands
 from heimdall_apps.cli.main import app
 
 ROOT: Final = Path(__file__).resolve().parent.parent

@@ -1,1 +1,1 @@
-"""The `heimdall` command. `loading` lists the commands, and each has its module or package in `commands`."""
+"""The `heimdall` command. `command_table` lists the commands, and each has its module or package in `commands`."""

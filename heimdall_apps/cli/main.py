@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from heimdall_apps.cli.loading import ARGUMENTS, LazyCommands
+from heimdall_apps.cli.command_table import ARGUMENTS, LazyCommands
 from heimdall_apps.cli.options.parameters import option
 from heimdall_apps.stack import up_state
 

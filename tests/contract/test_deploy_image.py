@@ -5,7 +5,7 @@ import tomllib
 from fnmatch import fnmatch
 
 from deploy.local.image import TARGETS, TRIALS, Image
-from heimdall_apps.cli.loading import COMMANDS
+from heimdall_apps.cli.command_table import COMMANDS
 from tests.support.checkout import ROOT
 from tests.support.composed import SERVICES
 from worker.config import ENV_PREFIX, Settings

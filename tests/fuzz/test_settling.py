@@ -1,3 +1,5 @@
+"""A state machine that checks that each job is settled once, in any order of deliveries and faults."""
+
 import asyncio
 import json
 import tempfile

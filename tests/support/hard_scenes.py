@@ -15,7 +15,7 @@ import numpy as np
 from geographiclib.geodesic import Geodesic
 
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
-from tests.unit.heimdall.inputs.files.readers.test_readers import chunk, fmt, riff
+from tests.unit.heimdall.inputs.files.test_formats import chunk, fmt, riff
 
 SPEED_M_S, EARTH_RADIUS_M = 299_792_458 / 1.0003, 6_371_000
 NOON_NS = parse_datetime_ns("2026-03-04T12:00:00Z")

@@ -12,8 +12,8 @@ from heimdall.inference.fields.local_positions import SECOND_POSITION
 from heimdall.inference.model.model import Model
 from heimdall.inference.model.outputs import Estimate
 from heimdall.inference.parsing.recording import JobDataset
-from heimdall.inference.quality.checks import run_checks, wrong_frequency
 from heimdall.inference.quality.clock_warnings import impossible_delays
+from heimdall.inference.quality.contract_limits import run_checks, wrong_frequency
 from heimdall.inference.quality.evidence import Evidence, Row
 from heimdall.inference.quality.hypotheses import Doubt, doubt_about
 from heimdall.inference.quality.path_warnings import altitude_warnings, ignored_height, path_warnings

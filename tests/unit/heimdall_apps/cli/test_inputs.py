@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from heimdall_apps.cli.loading import LazyCommands
+from heimdall_apps.cli.command_table import LazyCommands
 from heimdall_apps.cli.main import app
 from tests.support.systems import not_found
 

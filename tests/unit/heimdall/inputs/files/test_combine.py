@@ -11,7 +11,7 @@ from heimdall import CaptureError, ReadOptions, Window, load, load_together, loc
 from heimdall.inputs.files.combine import is_one_scene, open_together
 from heimdall.inputs.files.formats import check
 from heimdall.wire.time import parse_datetime_ns
-from tests.unit.heimdall.inputs.files.readers.test_readers import kiwi
+from tests.unit.heimdall.inputs.files.test_formats import kiwi
 from tests.unit.heimdall.inputs.files.test_recordings_in_the_wild import write
 
 STATIONS = tuple(receiver(name, latitude=45 + place, longitude=7) for place, name in enumerate(("A1", "B2", "C3")))

@@ -16,7 +16,7 @@ from heimdall.inputs.receivers.table import read_receivers
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 from heimdall_apps.cli.options.file_options import FileOptions
-from tests.unit.heimdall.inputs.files.readers.test_readers import chunk, fmt, riff
+from tests.unit.heimdall.inputs.files.test_formats import chunk, fmt, riff
 
 NAMES = ("Torino", "Genova", "Milano", "Aosta")
 STATIONS = tuple(receiver(name, latitude=45 + index / 4, longitude=7) for index, name in enumerate(NAMES))

@@ -22,7 +22,7 @@ from heimdall.numerics.signal.datatypes import decode
 from heimdall.numerics.signal.streamed import Oscillator, StreamedSamples
 from heimdall.wire.sigmf import Datatype
 from tests.support.captures import simulated
-from tests.unit.heimdall.inputs.files.readers.test_readers import write_sigmf
+from tests.unit.heimdall.inputs.files.test_formats import write_sigmf
 from tests.unit.heimdall.inputs.files.test_scenes import LISTED, NAMES, RATE, STATIONS, kiwi, sigmf
 
 LENGTH = 3000

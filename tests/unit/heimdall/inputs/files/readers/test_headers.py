@@ -17,8 +17,8 @@ from heimdall.inputs.files.folders import files_in
 from heimdall.inputs.files.formats import open_sources
 from heimdall.wire.transmitter import Transmitter
 from tests.support.gnuradio import gr_header
-from tests.unit.heimdall.inputs.files.readers import test_readers as made
-from tests.unit.heimdall.inputs.files.readers.test_readers import FREQUENCY, LENGTH, RATE, SAMPLES, TIME, written
+from tests.unit.heimdall.inputs.files import test_formats as made
+from tests.unit.heimdall.inputs.files.test_formats import FREQUENCY, LENGTH, RATE, SAMPLES, TIME, written
 from tests.unit.heimdall.inputs.files.test_recordings_in_the_wild import write
 
 NOON_NS = 1_704_110_400 * 10**9

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from heimdall.inference.contract.checks import Check
-from heimdall.inference.quality.checks import NOTHING_TO_CHECK, _reason
+from heimdall.inference.quality.contract_limits import NOTHING_TO_CHECK, _reason
 from heimdall.numerics.signal.signal_statistics import STATISTICS, job_statistics
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load

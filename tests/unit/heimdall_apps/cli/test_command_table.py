@@ -6,7 +6,7 @@ import sys
 import pytest
 from typer.testing import CliRunner
 
-from heimdall_apps.cli import loading
+from heimdall_apps.cli import command_table
 from heimdall_apps.cli.main import app
 from tests.support.checkout import ROOT
 
@@ -49,7 +49,7 @@ def test_the_clients_commands_load_without_the_extras() -> None:
 
 def test_unavailable_command_is_marked_in_the_help(monkeypatch: pytest.MonkeyPatch) -> None:
     """`--help` marks a command that cannot be imported, and lists the other commands as usual."""
-    monkeypatch.setattr(loading, "why_worker_is_hidden", lambda: "worker.py hides it")
+    monkeypatch.setattr(command_table, "why_worker_is_hidden", lambda: "worker.py hides it")
     listed = CliRunner().invoke(app, ["--help"]).output
     assert listed.count("Not available here") == len(["ctl", "dead", "model", "top", "up"])
     assert "locate" in listed

@@ -63,7 +63,7 @@ def surface(normal: Symbol) -> Symbol:
 def horizontal(normal: Symbol) -> Symbol:
     """Return the local east and north unit vectors, as the rows of a matrix."""
     east = unit(normal.take([1, 0, 2]) * column(-1, 1, 0))
-    north = unit(column(0, 0, 1) - normal * normal.take([2]))  # type: ignore[arg-type] # numpy defers to `Symbol`.
+    north = unit(column(0, 0, 1) - normal * normal.take([2]))
     return concat(east, north).reshape(0, 0, 2, 3)
 
 

@@ -79,7 +79,8 @@ def _noise(count: int, size: int) -> tuple[Levels, float]:
     lags = lags[len(lags) % _LAG_RANGES :]
     # A height is nearly a sum of count - 1 exponential variables, which has a gamma distribution.
     limit, median = scipy.special.gammainccinv(count - 1, [_FALSE_ALARM / len(lags), 0.5])
-    return _HANN_NOISE + np.cos(lags * (2 * np.pi / size)), float(limit / median)
+    variance = _HANN_NOISE + np.cos(lags * (2 * np.pi / size))
+    return variance.astype(np.float32, copy=False), float(limit / median)
 
 
 def find_comb(iq: Samples, rate_hz: float, bands: tuple[Band, ...] | None) -> Comb:

@@ -284,7 +284,8 @@ def test_peak_relative_scaling_matches_librosa(of, top_db, subtract, normalise, 
     plain = replace(ENVELOPE, floor="clamp")
     power = 10 ** (LogMel(plain)(items).astype(float) / 10)
     groups = power if of == "sample" else power.reshape(-1, *power.shape[-2:])
-    decibels = [librosa.power_to_db(group, ref=np.max if subtract else 1.0, top_db=top_db) for group in groups]
+    reference = np.max if subtract else 1.0
+    decibels = [librosa.power_to_db(group, ref=reference, top_db=top_db, axes=None) for group in groups]
     spec = replace(plain, peak=PeakSpec(of, top_db, subtract), normalise=normalise, mean=mean, std=std, n_frames=10)
     expected = (np.reshape(decibels, power.shape)[..., :10] - mean) / std
     np.testing.assert_allclose(LogMel(spec)(items), expected, atol=1e-3)

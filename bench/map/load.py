@@ -19,7 +19,7 @@ from examples.map.demo import running_map
 
 FRAMES: Final = 60
 READY_S: Final = 60.0
-_PAGE: Final = "const page = getElement(Number(document.querySelector('.map-overlay').id.slice(1)));"
+_PAGE: Final = "const page = getElement(document.querySelector('.map-overlay'));"
 _FILL: Final = f"""
 {_PAGE}
 const [count, each] = arguments;

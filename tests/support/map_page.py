@@ -22,7 +22,7 @@ from examples.map.demo import RunningMap
 from tests.support.axe import violations
 from tests.support.station import PATIENCE_S
 
-_OWN = "const own = getElement(Number(document.querySelector('.map-overlay').id.slice(1))).own;"
+_OWN = "const own = getElement(document.querySelector('.map-overlay')).own;"
 _POINT = "own.map.latLngToContainerPoint(own.plane.inView([arguments[0], arguments[1]]))"
 
 

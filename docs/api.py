@@ -121,7 +121,9 @@ class _Page:
             expressions = [source.value] if source.is_attribute else []
         for expression in expressions:
             for part in expression.iterate() if isinstance(expression, griffe.Expr) else ():
-                if isinstance(part, griffe.ExprName) and part.canonical_path.startswith("heimdall."):
+                if not isinstance(part, griffe.ExprName) or part.is_type_parameter:
+                    continue
+                if part.canonical_path.startswith("heimdall."):
                     self.mentioned.add(_source(part.canonical_path).canonical_path)
 
     def _table(self, kind: type) -> str:

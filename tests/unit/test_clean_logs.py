@@ -32,7 +32,7 @@ def test_errors_tracebacks_and_warnings_of_libraries_are_alarming(entry, is_alar
 
 SAMPLE = """
 import sys, pytest
-from heimdall_apps.stack import ServiceProcess
+from heimdall_apps.stack.service import ServiceProcess
 
 def run():
     service = ServiceProcess([sys.executable, "-c", "raise KeyError('provoked')"], {})

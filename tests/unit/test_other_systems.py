@@ -13,17 +13,20 @@ for name in ("fcntl", "grp", "pwd", "resource", "termios", "uvloop"):
     sys.modules[name] = None
 from importlib import import_module
 from pkgutil import walk_packages
-for package in sys.argv[1:]:
-    for module in walk_packages(import_module(package).__path__, f"{package}."):
+package, *skipped = sys.argv[1:]
+for module in walk_packages(import_module(package).__path__, f"{package}."):
+    if not module.name.removeprefix(f"{package}.").startswith(tuple(skipped)):
         import_module(module.name)
 """
+NEED_UNIX = ("stack", "demo.servers", "cli.commands.up", "cli.commands.doctor.service")
+"""The parts of `heimdall_apps` that start servers, or examine a worker's host."""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("packages", [("heimdall",), ("heimdall_apps",)])
-def test_packages_import_without_unix_only_modules(packages: Sequence[str]) -> None:
+@pytest.mark.parametrize(("package", "skipped"), [("heimdall", ()), ("heimdall_apps", NEED_UNIX)])
+def test_packages_import_without_unix_only_modules(package: str, skipped: Sequence[str]) -> None:
     """The packages can be imported without modules that Windows lacks, such as `resource` and uvloop."""
-    ran = subprocess.run([sys.executable, "-c", IMPORT, *packages], capture_output=True, text=True, check=False)
+    ran = subprocess.run([sys.executable, "-c", IMPORT, package, *skipped], capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stderr
 
 

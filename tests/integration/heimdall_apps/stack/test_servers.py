@@ -112,7 +112,7 @@ def test_system_rabbitmq_configuration_is_ignored(installed: None, tmp_path: Pat
         pytest.skip("only a root with namespaces of mounts can show a node another /etc/rabbitmq")
     (tmp_path / "conf.d").mkdir()
     (tmp_path / "conf.d/10-wrong.conf").write_text("no_such_key = 1\n")
-    start = "from heimdall_apps.stack import rabbitmq\nwith rabbitmq(): print('answers')"
+    start = "from heimdall_apps.stack.broker import rabbitmq\nwith rabbitmq(): print('answers')"
     mount_then_start = f'mount --bind {tmp_path} /etc/rabbitmq && exec "{sys.executable}" -c "{start}"'
     done = subprocess.run(
         ["unshare", "--mount", "sh", "-c", mount_then_start], check=False, capture_output=True, text=True, cwd=ROOT

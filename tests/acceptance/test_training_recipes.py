@@ -33,6 +33,7 @@ def checkout(tmp_path):
     folder = tmp_path / "checkout"
     unwanted = shutil.ignore_patterns(".*", "__pycache__", "out", "target", "tests")
     shutil.copytree(ROOT, folder, ignore=unwanted)
+    shutil.copy(ROOT / ".python-version", folder)
     (folder / ".venv").symlink_to(sys.prefix)
     yield folder
     shutil.rmtree(folder)  # PyTorch takes over a gigabyte.

@@ -65,8 +65,11 @@ class Terminal:
         """
         text = f"exec {block.text}" if block.endless and block.language == "sh" else block.text  # For Ctrl-C.
         log = self.folder / f"{block.name}.log"
+        line = [*_INTERPRETERS[block.language], text]
+        if block.language == "python" and '__name__ == "__main__"' in text:  # Its child processes import it.
+            (script := self.folder / f"{block.name}_program.py").write_text(text, encoding="utf-8")
+            line = [sys.executable, "-u", str(script)]
         with log.open("wb") as out:
-            line = [*_INTERPRETERS[block.language], text]
             process = subprocess.Popen(line, cwd=self.folder, env=self.environment, stdout=out, stderr=out)
         try:
             if block.endless:  # Such as a gateway or a map.

@@ -15,7 +15,7 @@ import math
 from typing import Final, NamedTuple
 
 import numpy as np
-import scipy  # It imports `linalg` at first use, which spares workers of other models 5 MiB.
+import scipy.linalg
 
 from heimdall.numerics.arrival.bins import TINY, Floats, phasor
 from heimdall.numerics.arrival.recordings import Samples

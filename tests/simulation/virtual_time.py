@@ -56,7 +56,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         )
         with ExitStack() as patches:
             for name, module in list(sys.modules.items()):
-                if name.startswith(("worker.", "heimdall.inference.fields.")) and getattr(module, "time", None) is time:
+                if name.startswith(("worker.", "heimdall.inference.")) and getattr(module, "time", None) is time:
                     patches.enter_context(patch.object(module, "time", clock))
             yield
 

@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 _BLOCK = re.compile(r"<!-- run: ([^,>]+?)(, until Ctrl-C)? -->\n```(sh|python|js)\n(.*?)```", re.DOTALL)
 _INTERPRETERS = {
     "sh": ("bash", "-euc"),
-    "python": (sys.executable, "-uc"),
+    "python": (sys.executable, "-u"),
     "js": ("node", "--input-type=module", "--eval"),
 }
 _PATIENCE_S = 300.0
@@ -65,10 +65,12 @@ class Terminal:
         """
         text = f"exec {block.text}" if block.endless and block.language == "sh" else block.text  # For Ctrl-C.
         log = self.folder / f"{block.name}.log"
-        line = [*_INTERPRETERS[block.language], text]
-        if block.language == "python" and '__name__ == "__main__"' in text:  # Its child processes import it.
-            (script := self.folder / f"{block.name}_program.py").write_text(text, encoding="utf-8")
-            line = [sys.executable, "-u", str(script)]
+        source = text
+        if block.language == "python":  # From a file, as users run it, so that its child processes can import it.
+            script = self.folder / f"{block.name}_program.py"
+            script.write_text(text, encoding="utf-8")
+            source = str(script)
+        line = [*_INTERPRETERS[block.language], source]
         with log.open("wb") as out:
             process = subprocess.Popen(line, cwd=self.folder, env=self.environment, stdout=out, stderr=out)
         try:

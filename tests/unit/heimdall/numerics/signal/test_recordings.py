@@ -17,7 +17,7 @@ CASES = {
 }
 
 
-def items_of(name: str) -> tuple[np.ndarray, Datatype]:
+def samples_of(name: str) -> tuple[np.ndarray, Datatype]:
     """Read a real recording, or skip the test if the file is missing."""
     path = real_data(f"iq/{name}")
     datatype = Datatype.parse(CASES[name])
@@ -27,7 +27,7 @@ def items_of(name: str) -> tuple[np.ndarray, Datatype]:
 @pytest.mark.parametrize("name", CASES)
 def test_real_recordings_give_finite_features(name):
     """Off-air signals of every common datatype are within full scale, and all their features are finite."""
-    iq, datatype = items_of(name)
+    iq, datatype = samples_of(name)
     path = real_data(f"iq/{name}")
     assert iq.shape == (1, path.stat().st_size // datatype.sample_bytes)
     assert 0 < np.abs(iq.view(np.float32)).max() <= 1.5
@@ -43,7 +43,7 @@ def test_real_recordings_give_finite_features(name):
 
 def test_dcf77_carrier_is_at_the_centre_of_the_kiwisdr_recording():
     """The carrier of the 77.5 kHz time signal is within 20 Hz of the tuned frequency."""
-    iq, _ = items_of("kiwi-dcf77-2020/dcf77_JO51xl.sigmf-data")
+    iq, _ = samples_of("kiwi-dcf77-2020/dcf77_JO51xl.sigmf-data")
     features = receiver_features(iq[:, :120_000], 12_001.0256)
     assert abs(features.freq_offset_hz[0]) < 20
     assert features.snr_db[0] > 15
@@ -51,7 +51,7 @@ def test_dcf77_carrier_is_at_the_centre_of_the_kiwisdr_recording():
 
 def test_adsb_pulses_stand_out_of_the_noise():
     """Decoded Mode S pulses are over ten times the median magnitude, and the cu8 DC offset is removed."""
-    iq, _ = items_of("adsb-1090/modes1.cu8")
+    iq, _ = samples_of("adsb-1090/modes1.cu8")
     magnitude = np.abs(iq[0])
     assert magnitude.max() > 10 * np.median(magnitude)
     assert abs(iq.mean()) < 0.02

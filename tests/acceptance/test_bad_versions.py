@@ -15,13 +15,14 @@ import psutil
 import pytest
 from onnx import helper, numpy_helper
 
+from tests.support.checkout import ROOT
 from tests.support.metrics import value
 from tests.support.models import tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
 from tests.support.waiting import until
 from worker.rollout.registry.client import DIGEST_TAG
 
-DEADLY = Path(__file__).resolve().parents[1] / "support" / "deadly"
+DEADLY = ROOT / "tests/support/deadly"
 SLOW_STEPS = 2_000_000_000
 
 

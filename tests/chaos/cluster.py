@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from heimdall_apps.stack.broker import BrokerServer, answers
@@ -12,9 +11,10 @@ from heimdall_apps.stack.kept.queues import series
 from heimdall_apps.stack.rabbit_node import Programs, RabbitNode, scripts
 from heimdall_apps.stack.source import Source, choose
 from tests.chaos.workers import wait_for
+from tests.support.checkout import ROOT
 
 NODES: Final = 3
-SHIPPED: Final = Path(__file__).parents[2] / "deploy/rabbitmq"
+SHIPPED: Final = ROOT / "deploy/rabbitmq"
 _COOKIE: Final = ".erlang.cookie"
 _RECORDED_AND_ELECTED: Final = """
 {{ok, Queue}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"{queue}">>)),

@@ -18,7 +18,7 @@ from heimdall_apps.stack.rabbit_node import Programs
 from tests.chaos.broker_side import JOBS
 from tests.chaos.callers import TIMEOUT_S
 from tests.chaos.hosts import Host, network
-from tests.chaos.workers import ROOT
+from tests.support.checkout import ROOT
 from tests.support.redis_groups import server_program
 from tests.support.site_files import site_folder
 from tests.support.waiting import wait_until

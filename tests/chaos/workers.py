@@ -14,8 +14,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from heimdall_apps.stack.errors import LocalStackError
 from heimdall_apps.stack.service import ServiceProcess, read_page
+from tests.support.checkout import ROOT
 
-ROOT: Final = Path(__file__).resolve().parents[2]
 INJECTED: Final = Path(__file__).resolve().parent / "injected"
 WORKER: Final = (sys.executable, "-m", "worker")
 READY_S: Final = 300.0

@@ -8,19 +8,19 @@ import argparse
 import os
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 
 from tests.fuzz.corpus import keep, seeds
 from tests.fuzz.guided import hunt_all, save
 from tests.fuzz.limits import Failure, attempt
 from tests.fuzz.structured import Tally, quiet, run_structured
 from tests.fuzz.targets import TARGETS
+from tests.support.checkout import ROOT
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Fuzz the selected targets and return the exit code."""
     arguments = _arguments(argv)
-    os.chdir(Path(__file__).resolve().parents[2])
+    os.chdir(ROOT)
     names: list[str] = arguments.targets
     quiet()
     tallies = {name: _replayed(name) for name in names}

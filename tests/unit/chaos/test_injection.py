@@ -10,7 +10,8 @@ from redis._parsers.encoders import Encoder  # What packs commands for the conne
 from redis.connection import PythonRespSerializer
 
 from tests.chaos.injection import ARMED, Point, arm, job_items, store_answers
-from tests.chaos.workers import INJECTED, ROOT
+from tests.chaos.workers import INJECTED
+from tests.support.checkout import ROOT
 
 KEY = "heimdall:result:a"
 

@@ -15,6 +15,7 @@ from heimdall.numerics.geo.maidenhead import locator
 from heimdall.numerics.geo.paths import travel_time_s
 from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from tests.support import rooftops, stamps
+from tests.support.checkout import ROOT
 from tests.support.rooftops import PLACE_M, RATE, SITES_M, locate, record, run
 from tests.support.room import error_m
 
@@ -303,7 +304,7 @@ def test_dc_offset_is_not_taken_for_a_second_transmitter(offset_db, second):
 @pytest.mark.parametrize("offset", [0.02, 0.05])
 def test_weak_dc_offset_that_all_receivers_share_is_not_taken_for_a_second_transmitter(offset):
     """An offset 13 to 21 dB below the signal, with one phase everywhere, looks like a source without delays."""
-    capture = heimdall.load(Path(heimdall.__file__).parents[1] / "examples/scene.sigmf-meta").capture
+    capture = heimdall.load(ROOT / "examples/scene.sigmf-meta").capture
     shifted = replace(capture, samples=capture.array() + np.complex64(offset), datatype="cf32_le", channels=None)
     assert heimdall.locate(shifted).warnings == []
 

@@ -1,4 +1,4 @@
-"""Insert chaos test results into docs/reliability.md.
+"""Insert chaos test results into tests/chaos/README.md, and their headline into docs/reliability.md.
 
 Usage: `python -m tests.chaos.publish [report.json …]`
 """
@@ -13,7 +13,8 @@ from docs.markers import release, replaced
 from tests.chaos.report import Row, read_row, summary
 from tests.chaos.scenarios import SCENARIOS
 
-PAGE: Final = Path("docs/reliability.md")
+PAGE: Final = Path("tests/chaos/README.md")
+HEADLINE_PAGE: Final = Path("docs/reliability.md")
 REPORT: Final = Path("out/chaos/report.json")
 BEGIN: Final = "<!-- chaos: begin -->"
 END: Final = "<!-- chaos: end -->"
@@ -28,7 +29,7 @@ def section(reports: Sequence[dict[str, Any]]) -> str:
     commits = sorted({report["commit"] for report in reports})
     if len(commits) > 1:
         raise ValueError(f"the reports must be of one commit, not of {', '.join(commits)}")
-    runs = [read_row(entry) for report in reports for entry in report["scenarios"]]
+    runs = _runs(reports)
     rows = [row for _, row in sorted({row.number: row for row in runs}.items())]
     repeated = ", ".join(map(str, sorted({row.number for row in runs if not row.clean and row not in rows})))
     remark = f"Repeated after a failure: {repeated}.\n\n" if repeated else ""
@@ -44,6 +45,22 @@ def section(reports: Sequence[dict[str, Any]]) -> str:
     return f"{introduction}\n\n```text\n{commands}\n{summary(rows)}\n```\n\n{remark}{scenario_table(rows)}"
 
 
+def headline(reports: Sequence[dict[str, Any]]) -> str:
+    """Summarise reports in a sentence. Failed runs count even if their scenario was repeated and then passed."""
+    runs = _runs(reports)
+    scenarios = {row.number for row in runs}
+    passed = scenarios - {row.number for row in runs if not row.clean}
+    lost, confirmed = sum(row.lost for row in runs), sum(row.confirmed for row in runs)
+    return (
+        f"With Heimdall {release()}, {len(passed)} of {len(scenarios)} scenarios passed, "
+        f"and {lost:,} of {confirmed:,} confirmed jobs were lost.\n"
+    )
+
+
+def _runs(reports: Sequence[dict[str, Any]]) -> list[Row]:
+    return [read_row(entry) for report in reports for entry in report["scenarios"]]
+
+
 def scenario_table(rows: Sequence[Row]) -> str:
     """Format every scenario's fault as a Markdown table, with the size that it had in `rows`."""
     ran = {row.number: f"{row.size}|{row.confirmed:,}" for row in rows}
@@ -52,15 +69,18 @@ def scenario_table(rows: Sequence[Row]) -> str:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Update docs/reliability.md from the given reports and return the exit code."""
+    """Update both pages from the given reports and return the exit code."""
     sources = [Path(name) for name in (sys.argv[1:] if argv is None else argv)] or [REPORT]
     try:
         reports = [json.loads(source.read_text()) for source in sources]
-        PAGE.write_text(replaced(PAGE.read_text(), BEGIN, END, section(reports)))
+        results = {PAGE: section(reports), HEADLINE_PAGE: headline(reports)}
+        pages = {page: replaced(page.read_text(), BEGIN, END, text) for page, text in results.items()}
     except (OSError, ValueError, KeyError) as error:
-        print(f"error: {PAGE} is unchanged: {error!r}; `make chaos` writes the report", file=sys.stderr)
+        print(f"error: the pages are unchanged: {error!r}; `make chaos` writes the report", file=sys.stderr)
         return 1
-    print(f"{PAGE}: scenarios of {', '.join(map(str, sources))}")
+    for page, text in pages.items():
+        page.write_text(text)
+    print(f"{PAGE}, {HEADLINE_PAGE}: scenarios of {', '.join(map(str, sources))}")
     return 0
 
 

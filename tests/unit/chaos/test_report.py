@@ -12,7 +12,7 @@ import pytest
 from docs.markers import release
 from tests.chaos import report
 from tests.chaos.oracle import Evidence, judge
-from tests.chaos.publish import PAGE, section
+from tests.chaos.publish import HEADLINE_PAGE, PAGE, headline, main, section
 from tests.chaos.report import Row, finished, row, summary, table, write
 from tests.chaos.scenarios import SCENARIOS
 from tests.chaos.world import Check, Scale, World
@@ -126,8 +126,26 @@ def test_failed_scenario_is_named_in_the_manual() -> None:
     assert "**Failed: 1.**" in section([part(1) | {"scenarios": [asdict(changed(lost=1))]}, part(2)])
 
 
+def test_headline_counts_a_failure_that_was_repeated() -> None:
+    """The headline has no room for a remark, so a rerun must not clear a scenario."""
+    text = headline([part(1) | {"scenarios": [asdict(changed(lost=1))]}, part(1), part(2)])
+    assert "1 of 2 scenarios passed, and 1 of 300 confirmed jobs were lost." in text
+
+
+def test_both_pages_get_the_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The table goes beside the scenarios, and the headline into the manual."""
+    monkeypatch.chdir(tmp_path)
+    for page in (PAGE, HEADLINE_PAGE):
+        page.parent.mkdir(parents=True)
+        page.write_text((ROOT / page).read_text(encoding="utf-8"))
+    Path("report.json").write_text(json.dumps(part(1)))
+    assert main(["report.json"]) == 0
+    assert section([part(1)]) in PAGE.read_text()
+    assert headline([part(1)]) in HEADLINE_PAGE.read_text()
+
+
 def test_manual_lists_every_scenario() -> None:
-    """The table in docs/reliability.md matches the scenarios in the code."""
+    """The table in tests/chaos/README.md matches the scenarios in the code."""
     page = (ROOT / PAGE).read_text(encoding="utf-8")
     listed = re.findall(r"^\|(\d+)\|([^|]+)\|", page, re.MULTILINE)
     assert listed == [(str(number), scenario.name) for number, scenario in SCENARIOS.items()]

@@ -1,4 +1,4 @@
-"""Update the table in docs/compatibility.md: `python -m deploy.local.matrix.page`."""
+"""Update the table in deploy/local/matrix/README.md: `python -m deploy.local.matrix.page`."""
 
 import sys
 from collections.abc import Sequence
@@ -10,7 +10,7 @@ from deploy.local.matrix.rows import OUT, ROWS
 from docs.markers import release, replaced
 
 ROOT: Final = Path(__file__).resolve().parents[3]
-PAGE: Final = ROOT / "docs/compatibility.md"
+PAGE: Final = ROOT / "deploy/local/matrix/README.md"
 BEGIN: Final = "<!-- matrix: begin -->"
 END: Final = "<!-- matrix: end -->"
 
@@ -41,7 +41,7 @@ def table(results: Sequence[RowResult]) -> str:
 
 
 def main() -> int:
-    """Update docs/compatibility.md. Return 1 if there are no results."""
+    """Update deploy/local/matrix/README.md. Return 1 if there are no results."""
     results = read_results(ROOT / OUT)
     if not results:
         print(f"error: {OUT} holds no result: run `make matrix`", file=sys.stderr)

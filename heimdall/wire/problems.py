@@ -267,6 +267,9 @@ class Problem(WireModel):
     sample: int | None = Field(None, description="Index of the sample within a batch job.", ge=0)
     input_digest: str | None = Field(None, description="Digest of the publisher's name and the job's input.")
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")
+    model_name: str | None = Field(
+        None, description="Name of the worker's model. Absent if the job failed before it reached a model."
+    )
     context: ReturnedContext = None
     model_version: RepeatedVersion = None
     inference_time_ms: RepeatedInferenceTime = None

@@ -305,6 +305,16 @@ def test_stored_outcome_is_returned_unchanged(version):
         assert stored_answer(job, foreign).outcome.error == "job_id_conflict"
 
 
+def test_another_models_outcome_is_a_conflict(version):
+    """Neither its result nor its error is returned. Another version of the same model returns both."""
+    result = located(version, sigmf_message(1))[0]
+    later = replace(version, record=replace(version.record, version="8"))
+    other = replace(version, record=replace(version.record, name="vhf"))
+    for first in (result, error_answer(result, InferenceFailed("x"))):
+        assert stored_answer(replace(first, version=later), first.outcome.body).outcome.body == first.outcome.body
+        assert stored_answer(replace(first, version=other), first.outcome.body).outcome.error == "job_id_conflict"
+
+
 def test_located_job_produces_one_event(version):
     """A located job produces one event, whose data is the stored result."""
     outcome = located(version, sigmf_message(1))[0].outcome

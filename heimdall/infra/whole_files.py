@@ -17,6 +17,22 @@ _NOT_REPLACEABLE: Final = frozenset(
 
 They occur if the folder is read-only, the file is a mount point, or its owner or attributes cannot be copied.
 """
+_HEAD_BYTES: Final = 1 << 20
+"""As much of a file is read to tell its kind. A contract may begin with a long list of receivers."""
+
+
+def holds_something_else(path: Path, own: bytes) -> bool:
+    """Return whether replacing a file would lose anything but an earlier output of the same kind.
+
+    Args:
+        own: a regular expression that is found near the start of every such output.
+    """
+    if not path.is_file():
+        return False
+    with suppress(OSError), path.open("rb") as file:  # Writing it reports that.
+        head = file.read(_HEAD_BYTES)
+        return bool(head) and re.search(own, head) is None
+    return False
 
 
 def write_whole(path: Path, content: bytes, *, mode: int | None = None) -> None:

@@ -7,6 +7,8 @@ from typing import Final
 import numpy as np
 from rich.table import Table
 
+from heimdall.errors import CaptureError
+from heimdall.infra.whole_files import holds_something_else
 from heimdall.output.entries import Found
 from heimdall.output.exports.export import ExportOptions
 from heimdall.output.exports.geojson import GeojsonCollection
@@ -15,6 +17,8 @@ from heimdall_apps.demo.locating import CONFIDENCES, Located
 
 SHOWN: Final = 12
 _KM: Final = 1000
+_FILES: Final = ("results.geojson", "map.html")
+_SCENE: Final = "simulated scene"
 
 
 def table_of(located: Sequence[Located]) -> Table:
@@ -42,10 +46,19 @@ def _length(metres: float) -> str:
     return f"{metres / _KM:.1f} km" if metres >= _KM else f"{metres:.0f} m"
 
 
+def check_outputs(out: Path) -> None:
+    """Raise CaptureError if `write_outputs` would replace a file that is not from an earlier demo."""
+    for path in (out / name for name in _FILES):
+        if holds_something_else(path, rf"{_SCENE} \d".encode()):
+            raise CaptureError(
+                f"--out {out}: this would overwrite {path.name}, which no demo wrote: choose another folder"
+            )
+
+
 def write_outputs(located: Sequence[Located], out: Path) -> list[Path]:
     """Write the fixes as GeoJSON and as an HTML map, and return the paths of both files."""
-    geojson, page = out / "results.geojson", out / "map.html"
-    named = [(f"simulated scene {number}", item.result) for number, item in enumerate(located, 1)]
+    geojson, page = (out / name for name in _FILES)
+    named = [(f"{_SCENE} {number}", item.result) for number, item in enumerate(located, 1)]
     with geojson.open("wb") as file:
         collection = GeojsonCollection(file.write, ExportOptions())
         collection.add([Found(name, result) for name, result in named])

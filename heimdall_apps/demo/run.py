@@ -15,7 +15,7 @@ from heimdall.simulation.scenes import FreshScene
 from heimdall.simulation.simulator import Conditions
 from heimdall_apps.demo import NoServers
 from heimdall_apps.demo.locating import Located, locate_all, locate_here
-from heimdall_apps.demo.report import summary, table_of, write_outputs
+from heimdall_apps.demo.report import check_outputs, summary, table_of, write_outputs
 from heimdall_apps.shadowing import why_worker_is_hidden
 
 WITH_ECHOES: Final = Conditions(clock_sigma_s=100e-9, echo_s=0.3e-6)
@@ -25,8 +25,9 @@ def run(scenes: Sequence[FreshScene], model: Path, out: Path, console: Console, 
     """Locate the scenes, print a report and write the fixes. Return whether every scene was located.
 
     Raises:
-        HeimdallError: the model cannot be used, or a server or the worker did not start.
+        HeimdallError: the model or the folder cannot be used, or a server or the worker did not start.
     """
+    check_outputs(out)
     locator = Locator(model)  # Validates the model now: a worker would silently wait for a usable one.
     located = None
     if not local:

@@ -3,15 +3,14 @@
 import logging
 import re
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
 from heimdall.client.steps.write import EXPORTS, Writing
 from heimdall.errors import CaptureError
+from heimdall.infra.whole_files import holds_something_else
 from heimdall.inputs.files.overwriting import refuse_overwriting
-from heimdall.inputs.files.sidecars import is_file
 from heimdall.inputs.receivers.listed import frame_of
 from heimdall.inputs.text.quantities import MAY_BE_METRES, parse_mark
 from heimdall.output.exports.export import DEFAULT_STALE_S, ExportOptions
@@ -24,8 +23,7 @@ logger = logging.getLogger(__name__)
 _PLAIN_MARK: Final = re.compile(f".+={MAY_BE_METRES.pattern}")
 """Matches a `--mark` value whose coordinates could be metres in a local frame, rather than degrees."""
 _OWN_TITLE: Final = b"<title>Heimdall"
-_HEAD_BYTES: Final = 4096
-"""The maps of all releases have their title within so many bytes."""
+"""The maps of all releases have such a title."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,17 +119,7 @@ class OutputOptions:
         if not self.map_file.parent.is_dir():
             raise CaptureError(f"--map {self.map_file}: there is no folder {self.map_file.parent}")
         refuse_overwriting(self.map_file, [arrivals] if arrivals else files, "--map")
-        if _is_foreign_page(self.map_file):
+        if holds_something_else(self.map_file, _OWN_TITLE):
             raise CaptureError(
                 f"--map {self.map_file}: this would overwrite a page that is no map: choose another name"
             )
-
-
-def _is_foreign_page(file: Path) -> bool:
-    """Return whether a file holds anything but an earlier map."""
-    if not is_file(file):
-        return False
-    with suppress(OSError), file.open("rb") as page:  # Writing it reports that.
-        head = page.read(_HEAD_BYTES)
-        return bool(head) and _OWN_TITLE not in head
-    return False

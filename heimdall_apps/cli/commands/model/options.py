@@ -1,6 +1,5 @@
 """Options shared by the commands of `heimdall model`."""
 
-import re
 import sys
 from dataclasses import dataclass
 from enum import Enum, StrEnum
@@ -11,13 +10,10 @@ import orjson
 import typer
 
 from heimdall.inference.model.addresses import ADDRESS_HELP, CONTRACT_HELP
-from heimdall.infra.whole_files import write_whole
+from heimdall.infra.whole_files import holds_something_else, write_whole
 from heimdall_apps.cli.commands.model.inputs import NoSuchModel
 from heimdall_apps.cli.options.parameters import option
 from worker.runtime.child import ChildLimits
-
-_HEAD_BYTES: Final = 1 << 20
-"""As much of a file is read to tell its kind. A contract may begin with a long list of receivers."""
 
 _MEBIBYTE: Final = 1024 * 1024
 
@@ -67,16 +63,9 @@ class RunOptions:
 class FileKind(Enum):
     """What a command writes, and how every such file begins."""
 
-    CONTRACT = rb'(?s)(?:\xef\xbb\xbf)?\s*\{.*"(?:inputs|uncertainty)"\s*:'
-    TRAINING_SET = rb"PK\x03\x04"
-    MODEL = rb"\x08"
-
-    def fits(self, file: Path) -> bool:
-        """Return whether a file is of this kind, or holds nothing that could be lost."""
-        if not (file.is_file() and file.stat().st_size):
-            return True
-        with file.open("rb") as stream:
-            return re.match(self.value, stream.read(_HEAD_BYTES)) is not None
+    CONTRACT = rb'(?s)\A(?:\xef\xbb\xbf)?\s*\{.*"(?:inputs|uncertainty)"\s*:'
+    TRAINING_SET = rb"\APK\x03\x04"
+    MODEL = rb"\A\x08"
 
 
 def check_output(output: Path, kind: FileKind, *, force: bool) -> None:
@@ -96,7 +85,7 @@ def check_output(output: Path, kind: FileKind, *, force: bool) -> None:
     from heimdall.inputs.files.overwriting import refuse_overwriting  # noqa: PLC0415 - the file readers import slowly
 
     refuse_overwriting(output, (), "the output", own_suffix=".npz")
-    if not kind.fits(output):
+    if holds_something_else(output, kind.value):
         written = kind.name.lower().replace("_", " ")
         raise NoSuchModel(f"{output}: this would overwrite a file that is no {written}: choose another name")
     if not force:

@@ -42,6 +42,17 @@ def test_demo_prints_statistics_and_writes_the_fixes(demo, tmp_path):
     assert "simulated scene 2" in (tmp_path / "out/demo/map.html").read_text()
 
 
+@pytest.mark.parametrize("name", ["map.html", "results.geojson"])
+def test_demo_replaces_only_its_own_files(demo, tmp_path, name):
+    """A second run replaces the files of the first. A user's file of the same name is kept, and named."""
+    assert [demo("--local", "--out", ".", "--jobs", "1").exit_code for _ in range(2)] == [0, 0]
+    (tmp_path / name).write_text("the survey of last night")
+    ran = demo("--local", "--out", ".")
+    assert ran.exit_code == 2
+    assert f"would overwrite {name}" in ran.output
+    assert (tmp_path / name).read_text() == "the survey of last night"
+
+
 def test_demo_runs_locally_if_servers_are_not_installed(demo, monkeypatch):
     """The demo prints why no servers are available and then locates the jobs in-process."""
     failing_servers(monkeypatch, MissingProgram("no way to conda-forge"))

@@ -21,7 +21,6 @@ from heimdall.inputs.files.notes import LeftOut, Routine, unreadable
 from heimdall.inputs.files.readers.kiwi import UnknownWeek
 from heimdall.inputs.files.reading import ReadOptions
 from heimdall.inputs.files.recording import StoredCapture, joined
-from heimdall.inputs.files.sidecars import is_file
 from heimdall.inputs.receivers.listed import clock_of, names_of
 from heimdall.inputs.receivers.names import named_in
 from heimdall.inputs.text.instants import write_instant
@@ -134,7 +133,7 @@ def _single_channels(
             undated[path] = error
             continue
         except CaptureError as error:
-            if not (may_skip and is_file(path)):  # A wrong path is the user's mistake, not a recorder's.
+            if not (may_skip and path.is_file()):  # A wrong path is the user's mistake, not a recorder's.
                 raise
             errors.append(error)
             continue

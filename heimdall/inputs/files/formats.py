@@ -20,7 +20,7 @@ from heimdall.inputs.files.readers.wav import open_wav
 from heimdall.inputs.files.reading import ReadOptions, band_offsets
 from heimdall.inputs.files.recording import StoredCapture
 from heimdall.inputs.files.samples import implausible
-from heimdall.inputs.files.sidecars import is_file, missing
+from heimdall.inputs.files.sidecars import missing
 from heimdall.inputs.files.sigmf.archive import open_archive
 from heimdall.inputs.files.sigmf.collection import open_collection
 from heimdall.inputs.files.sigmf.metadata import (
@@ -174,7 +174,7 @@ def open_sources(path: Path, options: ReadOptions) -> list[Source]:
     """
     if str(path) == STDIN:
         raise CaptureError("standard input cannot be used here: write it to a file, or use `heimdall locate -`")
-    if not is_file(path):
+    if not path.is_file():
         raise CaptureError(f"{path}: {missing(path)}")
     return all_with_options([_with_level_note(source) for source in opener(path)(path, options)], options)
 

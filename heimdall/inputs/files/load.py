@@ -19,7 +19,7 @@ from heimdall.inputs.files.reading import Loaded, ReadOptions, Window, options_o
 from heimdall.inputs.files.reduction import fit, read_best
 from heimdall.inputs.files.samples import implausible
 from heimdall.inputs.files.sessions import recordings_of
-from heimdall.inputs.files.sidecars import expanded, is_file, is_pattern
+from heimdall.inputs.files.sidecars import expanded, is_pattern
 from heimdall.inputs.files.spans import STUB_SHARE
 from heimdall.inputs.files.windows import Stretch
 from heimdall.inputs.job.capture import with_time_sigma
@@ -152,7 +152,7 @@ def _readable(files: Sequence[str | Path], options: ReadOptions) -> list[list[So
         try:
             recordings.append(_open(file, options))
         except CaptureError as error:
-            if not is_file(Path(file)):
+            if not Path(file).is_file():
                 raise
             errors.append(error)
     if errors:

@@ -11,7 +11,7 @@ from heimdall.errors import CaptureError
 from heimdall.inputs.files.formats import has_recording_suffix
 from heimdall.inputs.files.readers.hints import PORTAPACK_SUFFIXES
 from heimdall.inputs.files.readers.raw_iq import STDIN
-from heimdall.inputs.files.sidecars import expanded, is_file, sibling
+from heimdall.inputs.files.sidecars import expanded, sibling
 from heimdall.inputs.files.sigmf.metadata import META_SUFFIX
 
 
@@ -25,7 +25,7 @@ def refuse_overwriting(output: Path, inputs: Iterable[str | Path], option: str, 
         option: the option that names the output.
         own_suffix: the suffix of the files that the command writes, if recordings can have it too.
     """
-    if not is_file(output):
+    if not output.is_file():
         return
     target, suffix = output.stat(), output.resolve().suffix.lower()
     is_recording = suffix != own_suffix and has_recording_suffix(output.resolve())
@@ -44,7 +44,7 @@ def _statuses(inputs: Iterable[str | Path]) -> Iterator[os.stat_result]:
 def _with_companions(path: Path) -> Iterator[Path]:
     """Yield a recording's file, and the files that may hold its metadata or its samples."""
     yield path
-    if not is_file(path):
+    if not path.is_file():
         return
     yield path.with_name(f"{path.name}.hdr")
     if path.suffix == ".hdr":

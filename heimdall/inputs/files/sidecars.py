@@ -8,11 +8,6 @@ from pathlib import Path, PurePath, PurePosixPath
 from heimdall.errors import CaptureError
 
 
-def is_file(path: Path) -> bool:
-    """Return whether the file exists. A name that the file system rejects gives False rather than an error."""
-    return os.path.isfile(path)  # noqa: PTH113 - Path.is_file raises for a name that is too long
-
-
 def is_apple_double(path: PurePath) -> bool:
     """Return whether a file is one of the `._` metadata files that macOS adds to archives and memory cards."""
     return path.name.startswith("._")
@@ -40,13 +35,13 @@ def expanded(names: Iterable[str | os.PathLike[str]]) -> list[str]:
 
 def missing(path: Path) -> str:
     """Return the error message for a path that is not a file."""
-    return "this is a folder, but a file is needed" if os.path.isdir(path) else "no such file or folder"  # noqa: PTH112 - see `is_file`
+    return "this is a folder, but a file is needed" if path.is_dir() else "no such file or folder"
 
 
 def sibling(path: Path, suffix: str) -> Path:
     """Return the path with another suffix, in whichever of lower or upper case exists on disk."""
     for spelt in (suffix, suffix.upper()):
-        if is_file(path.with_suffix(spelt)):
+        if path.with_suffix(spelt).is_file():
             return path.with_suffix(spelt)
     return path.with_suffix(suffix.upper() if path.suffix.isupper() else suffix)
 

@@ -27,7 +27,6 @@ from typing import IO, Final, Self
 
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.infra.whole_files import write_whole
-from heimdall.inputs.files.sidecars import is_file
 
 _NAME: Final = "heimdall publish journal"
 _FORMATS: Final = (f"{_NAME} 1", f"{_NAME} 2")
@@ -55,7 +54,7 @@ class Journal:
         self._remembered = remembered
         self._file: IO[str] | None = None
         self._writing = Lock()  # Folders are watched in another thread.
-        if path is not None and is_file(path) and path.stat().st_size:
+        if path is not None and path.is_file() and path.stat().st_size:
             self._read(path)
 
     def __enter__(self) -> Self:

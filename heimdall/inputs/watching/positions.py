@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
-from heimdall.inputs.files.sidecars import is_file
 from heimdall.inputs.receivers.listed import receiver
 from heimdall.inputs.receivers.table import read_receivers
 from heimdall.wire.geo import Receiver
@@ -42,7 +41,7 @@ class Positions:
         """Return all receivers known now. A receiver table takes precedence over a station file."""
         stations = [path for folder in self._folders for path in sorted(folder.glob("*.txt"))]
         tables = [folder / TABLE for folder in self._folders]
-        found = [entry for path in (*stations, *tables) if is_file(path) for entry in self._receivers_in(path)]
+        found = [entry for path in (*stations, *tables) if path.is_file() for entry in self._receivers_in(path)]
         # The user's own list is left as it is: it may name one receiver twice, which matching the files reports.
         given = {entry.id.casefold() for entry in self._given}
         stated = {entry.id.casefold(): entry for entry in found if entry.id.casefold() not in given}

@@ -30,7 +30,7 @@ from heimdall.inputs.files.notes import UNREADABLE, log_notes
 from heimdall.inputs.files.overwriting import refuse_overwriting
 from heimdall.inputs.files.readers.raw_iq import STDIN
 from heimdall.inputs.files.reading import ReadOptions, Window
-from heimdall.inputs.files.sidecars import expanded, is_file
+from heimdall.inputs.files.sidecars import expanded
 from heimdall.inputs.job.omissions import InputReport
 from heimdall.inputs.job.transmission import Transmission
 from heimdall.inputs.receivers.assumptions import Assumptions
@@ -246,7 +246,7 @@ def _may_lose_a_clock(heard: _References, fitted: Mapping[str, FittedClock], rep
 
 def _is_table(out: Path) -> bool:
     """Return whether writing to a path would replace something. A new temporary file is empty."""
-    return is_file(out) and out.stat().st_size > 0
+    return out.is_file() and out.stat().st_size > 0
 
 
 def _advise_on_gnss(fitted: Mapping[str, FittedClock], on_gnss: Collection[str], *, is_given: bool) -> None:

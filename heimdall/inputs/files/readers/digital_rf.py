@@ -28,7 +28,6 @@ from heimdall.inputs.files.readers.child import describe_in_child
 from heimdall.inputs.files.reading import ReadOptions, file_or_option, given_start_ns, unknown_rate
 from heimdall.inputs.files.recording import StoredCapture, with_notes
 from heimdall.inputs.files.samples import FileBytes, JoinedSamples, as_array, whole_file
-from heimdall.inputs.files.sidecars import is_file
 from heimdall.wire.time import NANOSECONDS
 
 CHANNEL: Final = "drf_properties.h5"
@@ -153,7 +152,7 @@ def open_digital_rf(path: Path, options: ReadOptions) -> list[StoredCapture]:
     is_channel = path.name == CHANNEL
     channel = path.absolute().parent if is_channel else path.absolute().parent.parent
     name, title = (channel.name,) * 2 if is_channel else (path.stem, path.name)
-    in_channel = is_channel or (path.name.startswith("rf@") and is_file(channel / CHANNEL))
+    in_channel = is_channel or (path.name.startswith("rf@") and (channel / CHANNEL).is_file())
     metadata = sorted(channel.glob("metadata/*/metadata@*.h5")) if in_channel else []
     contents = _contents(channel, [*(files_of(channel) if is_channel else [path.absolute()]), *metadata], options)
     errors = [str(content) for content in contents if isinstance(content, CaptureError)]
@@ -260,7 +259,7 @@ def _contents(channel: Path, paths: Sequence[Path], options: ReadOptions) -> lis
         except CaptureError as error:
             known[path] = (states[path], error)
     if new and len(known) > 2 * len(states):
-        known = {path: found for path, found in known.items() if is_file(path)}
+        known = {path: found for path, found in known.items() if path.is_file()}
     _known[channel, options.unpacked_bytes] = known
     for oldest in list(_known)[:-_KNOWN_CHANNELS]:
         _known.pop(oldest, None)

@@ -31,7 +31,6 @@ from heimdall.inputs.files.readers.magic import is_gnuradio
 from heimdall.inputs.files.reading import ReadOptions, file_or_option, given_datatype
 from heimdall.inputs.files.recording import StoredCapture, is_same_instant, with_notes
 from heimdall.inputs.files.samples import FileBytes, Interleaved, whole_file
-from heimdall.inputs.files.sidecars import is_file
 from heimdall.inputs.job.iq import sample_bytes
 from heimdall.wire.time import NANOSECONDS
 
@@ -87,7 +86,7 @@ def header_file(path: Path) -> Path:
 
 def has_headers(path: Path) -> bool:
     """Return whether a file has GNU Radio headers, either inline or detached."""
-    return is_gnuradio(whole_file(path)) or (is_file(header_file(path)) and is_gnuradio(whole_file(header_file(path))))
+    return is_gnuradio(whole_file(path)) or (header_file(path).is_file() and is_gnuradio(whole_file(header_file(path))))
 
 
 def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
@@ -96,7 +95,7 @@ def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
     Raises:
         CaptureError: a header is damaged or contradicts the options, or the samples are not IQ.
     """
-    if path.suffix == ".hdr" and is_file(path.with_suffix("")):
+    if path.suffix == ".hdr" and path.with_suffix("").is_file():
         path = path.with_suffix("")
     title, data = path.name, whole_file(path)
     headers = data if is_gnuradio(data) else whole_file(header_file(path))

@@ -9,7 +9,7 @@ from heimdall.errors import CaptureError
 from heimdall.infra.decoding import decode_text
 from heimdall.inputs.files.notes import Routine
 from heimdall.inputs.files.reading import ReadOptions, given_start_ns
-from heimdall.inputs.files.sidecars import is_file, sibling
+from heimdall.inputs.files.sidecars import sibling
 from heimdall.inputs.text.documents import read_bytes
 from heimdall.inputs.text.instants import read_instant
 
@@ -79,7 +79,7 @@ def hints_of(path: Path) -> Hints:
     Raises:
         CaptureError: the text file is unreadable.
     """
-    if path.suffix.lower() in PORTAPACK_SUFFIXES and is_file(sibling(path, _TXT_SUFFIX)):
+    if path.suffix.lower() in PORTAPACK_SUFFIXES and sibling(path, _TXT_SUFFIX).is_file():
         return _portapack(sibling(path, _TXT_SUFFIX))
     return hints_in_name(path.name)
 

@@ -32,7 +32,7 @@ from heimdall.inputs.files.reading import (
 )
 from heimdall.inputs.files.recording import StoredCapture, is_same_instant, with_notes
 from heimdall.inputs.files.samples import Bytes, FileBytes, Interleaved, whole_file
-from heimdall.inputs.files.sidecars import below, is_file, missing, sibling
+from heimdall.inputs.files.sidecars import below, missing, sibling
 from heimdall.inputs.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX, CaptureOnDisk, GlobalOnDisk, MetadataOnDisk
 from heimdall.inputs.job.iq import normal_datatype
 from heimdall.inputs.text.documents import read_as, read_place
@@ -75,7 +75,7 @@ def open_sigmf(path: Path, options: ReadOptions, *, separate: bool = False) -> l
         CaptureError: a file is missing or not valid; the message names the file and the field.
     """
     meta = sibling(path, META_SUFFIX)
-    if not is_file(meta):
+    if not meta.is_file():
         raise CaptureError(
             f"{meta}: no such file; a SigMF recording needs a {META_SUFFIX} file and a {DATA_SUFFIX} file in the same "
             "folder"
@@ -140,7 +140,7 @@ def _dataset(meta: Path, info: GlobalOnDisk) -> Path:
     if info.metadata_only:
         raise CaptureError(f"{meta}: this recording has no samples (core:metadata_only is set)")
     data = dataset_path(meta, info)
-    if not is_file(data):
+    if not data.is_file():
         raise CaptureError(f"{data}: {missing(data)}; {meta.name} refers to it for the samples")
     return data
 

@@ -2,8 +2,8 @@
 
 import math
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
@@ -16,10 +16,7 @@ from heimdall.inference.features.propagation import may_be_sky_wave, stated_prop
 from heimdall.numerics.arrival.fixed_band.correlator import arrivals_in_parts, arrivals_together
 from heimdall.numerics.arrival.recordings import AlignedRecordings
 from heimdall.numerics.arrival.searching.comparison import SearchSpec
-from heimdall.numerics.arrival.searching.faults import Fault
 from heimdall.numerics.arrival.searching.found import FoundSignal
-from heimdall.numerics.arrival.searching.measurement.fading import Company
-from heimdall.numerics.arrival.searching.measurement.segments import Jump
 from heimdall.numerics.arrival.searching.search import find_signals
 from heimdall.numerics.arrival.spec import ArrivalSpec, Band
 from heimdall.numerics.geo.paths import SPEED_OF_LIGHT_M_S
@@ -86,20 +83,12 @@ class ArrivalMeasurement:
     Attributes:
         columns: the timing feature columns by name, each a float64 array with one value per receiver.
         signal: the band and the time span that were used.
-        second_transmitter: whether that band and span seem to contain more than one transmitter.
-        faults: the detected recording faults, by row.
-        jump: where a receiver lost samples, if one did.
-        late_s: for each row with `Fault.CLOCK_OFFSET`, its delay relative to the other receivers.
-        period_s: the period of a looped signal, or 0.
+        found: what the search has found, with the faults of the recordings by row.
     """
 
     columns: Columns
     signal: Signal
-    second_transmitter: Company = Company.NONE
-    faults: Mapping[int, Fault] = field(default_factory=dict)
-    jump: Jump | None = None
-    late_s: Mapping[int, float] = field(default_factory=dict)
-    period_s: float = 0.0
+    found: FoundSignal
 
 
 def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalMeasurement]:
@@ -168,9 +157,7 @@ def _measurement(job: TimingJob, timing: Timing, found: FoundSignal, source: str
     }
     start, stop = found.span
     signal = Signal(band_hz=found.band, start_s=start / rate, duration_s=(stop - start) / rate, source=source)
-    return ArrivalMeasurement(
-        columns, signal, found.second_transmitter, found.faults, found.jump, found.late_s, found.period_s
-    )
+    return ArrivalMeasurement(columns, signal, found)
 
 
 def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str]:

@@ -24,7 +24,7 @@ def with_layout_checked(
         return measurement
     # Skipping samples folds a wide signal over itself, which bends the ramp and looks like a second transmitter.
     has_ramp = is_ramp(list(lags.values()), list(lags), len(capture.receivers))
-    if not (has_ramp or measurement.second_transmitter or max(lags.values()) - min(lags.values()) < 1):
+    if not (has_ramp or measurement.found.second_transmitter or max(lags.values()) - min(lags.values()) < 1):
         return measurement
     first = round(measurement.signal.start_s * job.sample_rate_hz)
     end = first + min(round(measurement.signal.duration_s * job.sample_rate_hz), FRAMES)
@@ -40,7 +40,8 @@ def with_layout_checked(
 
 
 def _with_fault(measurement: ArrivalMeasurement, fault: Fault, count: int) -> ArrivalMeasurement:
-    return replace(measurement, faults={row: measurement.faults.get(row, Fault(0)) | fault for row in range(count)})
+    faults = {row: measurement.found.faults.get(row, Fault(0)) | fault for row in range(count)}
+    return replace(measurement, found=replace(measurement.found, faults=faults))
 
 
 def _lags_in_samples(

@@ -137,9 +137,9 @@ def pack_arrivals(tensors: Packed, items: slice, rows: Rows, columns: Columns) -
     tensors[_RECEIVERS][items, :, rows] = figures
 
 
-def pack_signal(tensors: Packed, item: int, rows: Rows, found: ArrivalMeasurement) -> None:
+def pack_signal(tensors: Packed, item: int, rows: Rows, measurement: ArrivalMeasurement) -> None:
     """Write what else was found in an item's IQ. Call it after `pack_arrivals`."""
-    signal, jump = found.signal, found.jump
+    signal, found, jump = measurement.signal, measurement.found, measurement.found.jump
     tensors[_SIGNAL][item] = (
         *signal.band_hz,
         signal.start_s,

@@ -168,6 +168,6 @@ def test_detected_second_transmitter_gives_a_warning(monkeypatch):
     monkeypatch.setattr(
         receiver_columns,
         "measure_arrivals",
-        lambda *all_: [replace(measured, second_transmitter=True) for measured in measure(*all_)],
+        lambda *all_: [replace(each, found=replace(each.found, second_transmitter=True)) for each in measure(*all_)],
     )
     assert warnings(builtin().request(capture)).keys() == {"two_transmitters"}

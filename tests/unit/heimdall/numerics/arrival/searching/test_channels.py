@@ -76,7 +76,7 @@ def test_delays_refer_to_the_time_of_the_first_sample(changes, seed):
     job, truth_ns = scene(seed, **LONG | changes)
     measured = measure(job)
     assert_right(measured, truth_ns, within_ns=250)
-    assert (measured.faults, measured.jump, measured.second_transmitter) == ({}, None, 0)
+    assert (measured.found.faults, measured.found.jump, measured.found.second_transmitter) == ({}, None, 0)
     assert measured.columns["arrival_sigma_ns"].max() < 400
 
 

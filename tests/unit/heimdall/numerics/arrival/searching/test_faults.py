@@ -62,7 +62,7 @@ def test_periodic_signal_is_flagged_as_ambiguous(signal):
     """The sigmas of a periodic signal are large enough to cover its secondary correlation peaks."""
     job, truth = scene(**signal)
     measured = measure(job)
-    assert Fault.AMBIGUOUS in measured.faults.values()
+    assert Fault.AMBIGUOUS in measured.found.faults.values()
     assert np.abs(errors(measured, truth)[1]).max() < 3
 
 
@@ -76,8 +76,9 @@ def test_only_the_signal_before_lost_samples_is_used(at, lost):
     job.samples[1, at:] = np.roll(job.samples[1, at:], -lost)
     measured = measure(job)
     assert_right(measured, truth, within_ns=1_500)
-    assert (measured.jump.row, round(measured.jump.samples), measured.second_transmitter) == (1, -lost, False)
-    assert measured.jump.at_s == pytest.approx(at / RATE_HZ, abs=0.05)
+    assert (measured.found.jump.row, round(measured.found.jump.samples)) == (1, -lost)
+    assert not measured.found.second_transmitter
+    assert measured.found.jump.at_s == pytest.approx(at / RATE_HZ, abs=0.05)
 
 
 def bursts(job, starts):
@@ -111,7 +112,7 @@ def test_later_burst_from_another_transmitter_is_excluded():
     measured = measure(job, samples=bursts(job, [0, 1_500]) + bursts(other, [40_000]))
     assert_right(measured, truth, within_ns=2_000)
     assert measured.signal.duration_s < 0.1
-    assert not measured.second_transmitter
+    assert not measured.found.second_transmitter
 
 
 def test_duplicated_channel_is_detected_despite_different_clock_errors():
@@ -119,7 +120,7 @@ def test_duplicated_channel_is_detected_despite_different_clock_errors():
     job = with_clock_error(scene()[0], 0, 5)
     job.samples[2] = job.samples[0]
     measured = measure(job)
-    assert measured.faults == {0: Fault.IDENTICAL, 2: Fault.IDENTICAL}
+    assert measured.found.faults == {0: Fault.IDENTICAL, 2: Fault.IDENTICAL}
     assert (measured.columns["arrival_sigma_ns"][[0, 2]] > 1e5).all()
 
 
@@ -128,7 +129,7 @@ def test_coarsely_quantised_samples_are_not_flagged_as_clipped(levels):
     """Quantised FM is not mistaken for clipping, although many of its samples lie at the peak amplitude."""
     job, _ = scene(snr_db=60)
     rounded = np.rint(job.samples.view(np.float32) * (levels / 0.05)).view(np.complex64) / 32_768
-    assert not any(Fault.CLIPPED in fault for fault in measure(job, samples=rounded).faults.values())
+    assert not any(Fault.CLIPPED in fault for fault in measure(job, samples=rounded).found.faults.values())
 
 
 @pytest.mark.parametrize("off_centre", [False, True])
@@ -137,7 +138,7 @@ def test_receiver_with_swapped_i_and_q_is_excluded(off_centre):
     job, truth = scene(receivers=4, off_centre=off_centre, accident=accidents.swap_iq)
     measured = measure(job)
     (swapped,) = np.flatnonzero(measured.columns["arrival_heard"] == 0)
-    assert Fault.MIRRORED in measured.faults[swapped]
+    assert Fault.MIRRORED in measured.found.faults[swapped]
     assert np.abs(errors(measured, truth)[0]).max() < 700
 
 
@@ -158,9 +159,9 @@ def test_signal_search_is_shortened_per_window_if_a_batch_job_has_many_windows(m
         return detect(self, *arguments)
 
     monkeypatch.setattr(Ambiguity, "detect", counting_detect)
-    assert not measure(job).faults
+    assert not measure(job).found.faults
     alone = sum(cells)
-    assert measure(job, windows=100).faults[0] == Fault.NOT_SEARCHED
+    assert measure(job, windows=100).found.faults[0] == Fault.NOT_SEARCHED
     assert sum(cells) - alone < min(alone / 2, 500_000)
 
 

@@ -66,8 +66,8 @@ def test_samples_lost_in_a_skipped_part_are_placed():
     job.samples[1, SKIPPED] = np.roll(job.samples[1, SKIPPED], -1)
     measured = measure(with_clocks(job, CLOCK_SIGMA_NS))
     assert_right(measured, truth)
-    assert (measured.jump.row, round(measured.jump.samples)) == (1, -1)
-    assert measured.jump.at_s == pytest.approx(SKIPPED.start / job.sample_rate_hz, abs=0.05)
+    assert (measured.found.jump.row, round(measured.found.jump.samples)) == (1, -1)
+    assert measured.found.jump.at_s == pytest.approx(SKIPPED.start / job.sample_rate_hz, abs=0.05)
 
 
 def taking_turns():

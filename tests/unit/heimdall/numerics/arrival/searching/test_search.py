@@ -86,7 +86,11 @@ def test_search_finds_the_signal_band_and_frequency_offsets():
     low, high = measured.signal.band_hz
     assert 4_000 < low < 10_000
     assert 15_000 < high < 21_000
-    assert (measured.signal.source, measured.signal.duration_s, measured.second_transmitter) == ("found", 0.25, False)
+    assert (measured.signal.source, measured.signal.duration_s, measured.found.second_transmitter) == (
+        "found",
+        0.25,
+        False,
+    )
 
 
 @pytest.mark.parametrize("start", [0, 9_000, 22_800])
@@ -140,12 +144,12 @@ def test_multipath_increases_the_sigmas():
     error_ns, in_sigmas = np.concatenate([errors(*pair) for pair in found], axis=1)
     assert error_ns.std() > 1_000
     assert 0.5 < in_sigmas.std() < 1.3
-    assert not any(measured.second_transmitter for measured, _ in found)
+    assert not any(measured.found.second_transmitter for measured, _ in found)
 
 
 def test_second_transmitter_is_detected():
     """A second transmitter is detected even with three receivers, where no position residual could reveal it."""
-    assert sum(measure(scene(seed, second_transmitter=True)[0]).second_transmitter for seed in range(10)) >= 9
+    assert sum(measure(scene(seed, second_transmitter=True)[0]).found.second_transmitter for seed in range(10)) >= 9
 
 
 def test_two_consecutive_transmitters_give_delays_consistent_with_one_of_them():
@@ -298,11 +302,12 @@ def test_signals_that_are_fitted_together_do_not_affect_each_other():
     jobs = [scene(seed, receivers=9, duration_s=0.1, oscillator_hz=40, **kinds[seed % 5])[0] for seed in range(10)]
     jobs.insert(3, replace(jobs[0], samples=jobs[0].samples[:, :16]))
     together = measure_arrivals(jobs, AUTO)
-    for job, found in zip(jobs, together, strict=True):
+    for job, measured in zip(jobs, together, strict=True):
         alone = measure(job)
-        np.testing.assert_equal(found.columns, alone.columns)
-        assert replace(found, columns={}) == replace(alone, columns={})
-    assert {bool(found.second_transmitter) for found in together} == {False, True}
+        np.testing.assert_equal(measured.columns, alone.columns)
+        assert measured.signal == alone.signal
+        assert replace(measured.found, arrivals=None) == replace(alone.found, arrivals=None)
+    assert {bool(measured.found.second_transmitter) for measured in together} == {False, True}
 
 
 @pytest.mark.parametrize("timing", [AUTO, FIXED], ids=["auto", "fixed"])

@@ -14,8 +14,8 @@ from aio_pika.abc import AbstractConnection
 from heimdall.client.outcomes import Outcomes
 from heimdall.client.transport.channel import nodes_of
 from heimdall.client.transport.subscriber import listen
-from heimdall.errors import BrokerUnreachable, reason_of
-from heimdall.infra.rabbitmq.connect import as_it_is, connect, was_cancelled, why_lost
+from heimdall.errors import BrokerUnreachable
+from heimdall.infra.rabbitmq.connect import as_it_is, connect, in_words, was_cancelled
 from heimdall.infra.tasks import cancel_all
 from heimdall_apps.map.history import restore
 from heimdall_apps.map.state import LiveState
@@ -120,7 +120,7 @@ async def _receive_events(feeds: Feeds, subscribed: asyncio.Event, restoring: as
         except BrokerUnreachable as error:
             feeds.lost = str(error)
         except Exception as error:  # Whatever it is, the page must not wait for events in vain.
-            feeds.lost = f"no events are received: {_in_words(error)}"
+            feeds.lost = f"no events are received: {in_words(error)}"
             logger.exception(feeds.lost)
         await asyncio.sleep(_RETRY_S)
 
@@ -131,7 +131,7 @@ async def _probe(feeds: Feeds) -> None:
         try:
             connection = await connect(nodes_of(feeds.url), as_it_is, timeout=_PROBE_S)
         except Exception as error:  # Mostly `BrokerUnreachable`.
-            feeds.silence = _in_words(error)
+            feeds.silence = in_words(error)
         else:
             try:
                 feeds.silence = await _until_silent(connection, feeds)
@@ -152,15 +152,11 @@ async def _until_silent(connection: AbstractConnection, feeds: Feeds) -> str:
     except TimeoutError:
         return f"{feeds.broker} does not respond: the data shown is old"
     except Exception as error:
-        return f"{feeds.broker}: {_in_words(error)}"
+        return f"{feeds.broker}: {in_words(error)}"
     except asyncio.CancelledError:  # aio-pika cancels pending calls itself when the connection breaks.
         if was_cancelled():
             raise
         return f"{feeds.broker} does not respond: the data shown is old"
-
-
-def _in_words(error: Exception) -> str:
-    return why_lost(error) or reason_of(error)
 
 
 async def _forget(feeds: Feeds) -> None:

@@ -21,8 +21,8 @@ from pydantic import ValidationError
 
 from heimdall.client.options import DEFAULT_PATIENCE_S, DEFAULT_TIMEOUT_S, time_limit_s
 from heimdall.client.transport.channel import nodes_of
-from heimdall.errors import BrokerUnreachable, reason_of
-from heimdall.infra.rabbitmq.connect import connect, was_cancelled, why_lost
+from heimdall.errors import BrokerUnreachable
+from heimdall.infra.rabbitmq.connect import connect, in_words, was_cancelled
 from heimdall.infra.tasks import keeping_cancellation
 from heimdall.wire.events import COMPLETE, EXCHANGE, FAILED, CompleteEvent, FailedEvent
 from heimdall.wire.validation import explain
@@ -105,7 +105,7 @@ class Feed:
             with keeping_cancellation():
                 yield
         except Exception as error:
-            self.lose(why_lost(error) or reason_of(error))
+            self.lose(in_words(error))
         except asyncio.CancelledError:  # The library cancels pending calls if the broker stops responding.
             if was_cancelled():
                 raise
@@ -144,7 +144,7 @@ class Feed:
                     await _bind(self.queue, probe)
 
     def _on_close(self, _: object, reason: BaseException | None) -> None:
-        self.lose((why_lost(reason) or reason_of(reason)) if reason else "the connection closed")
+        self.lose(in_words(reason) if reason else "the connection closed")
 
 
 async def follow(  # noqa: PLR0913 - options of following

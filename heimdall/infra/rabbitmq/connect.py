@@ -20,7 +20,7 @@ from tenacity import (
 )
 from yarl import URL
 
-from heimdall.errors import BrokerUnreachable
+from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.infra.connection_advice import described, explain
 from heimdall.infra.rabbitmq.library_log import quiet_library
 from heimdall.infra.rabbitmq.nodes import Rotation
@@ -229,6 +229,11 @@ def why_lost(error: BaseException) -> str | None:
     if isinstance(error, ChannelInvalidStateError):  # Its text is only the channel's repr.
         return "the connection to the broker was lost"
     return described(error) if is_lost(error) else None
+
+
+def in_words(error: BaseException) -> str:
+    """Describe any error, whether or not it signals a failed connection."""
+    return why_lost(error) or reason_of(error)
 
 
 def _error_of(state: RetryCallState) -> BaseException:

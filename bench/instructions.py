@@ -93,7 +93,8 @@ def _counted(workload: str, directory: Path) -> int:
 def main() -> None:
     """Run the command line."""
     parser = argparse.ArgumentParser(prog="python -m bench.instructions", description=__doc__.splitlines()[0])
-    parser.add_argument("--workload", choices=WORKLOADS, default="tiny")
+    with_iq = [name for name, workload in WORKLOADS.items() if workload.plan.n_samples]
+    parser.add_argument("--workload", choices=with_iq, default="tiny")
     parser.add_argument("--record", action="store_true", help="write the figure to instructions.json, for the test")
     arguments = parser.parse_args()
     try:

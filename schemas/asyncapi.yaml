@@ -2,7 +2,7 @@
 asyncapi: 3.0.0
 info:
   title: Heimdall worker
-  version: 0.10.0
+  version: 0.11.0
   description: 'IQ jobs in, positions with uncertainty ellipses out. The document speaks from the worker''s side:
     it receives jobs and commands, it sends replies, events and dead letters.'
   license:

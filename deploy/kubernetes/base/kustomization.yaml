@@ -11,4 +11,4 @@ resources:
   - scaledobject.yaml
 images:
   - name: heimdall-worker
-    newTag: 0.10.0
+    newTag: 0.11.0

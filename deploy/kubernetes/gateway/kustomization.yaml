@@ -10,7 +10,7 @@ resources:
   - networkpolicy.yaml
 images:
   - name: heimdall-worker
-    newTag: 0.10.0
+    newTag: 0.11.0
 # An overlay's namespace does not reach what is added on top of it. The user's own `namespace` still takes precedence.
 patches:
   - target: { name: heimdall-gateway|heimdall-worker-pages }

@@ -5,4 +5,4 @@ resources:
   - mlflow.yaml
 images:
   - name: heimdall-mlflow
-    newTag: 0.10.0
+    newTag: 0.11.0

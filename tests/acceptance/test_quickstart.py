@@ -1,4 +1,4 @@
-"""Run every command in docs/publishing.md and docs/tutorial-operator.md against a real worker."""
+"""Run every command in docs/publishing.md and docs/operations.md against a real worker."""
 
 import json
 import re
@@ -11,7 +11,7 @@ from examples.demo import register_demo_model
 from tests.support.pages import Block, Terminal, blocks
 from tests.support.station import Station, station
 
-BLOCKS = blocks("docs/publishing.md", "docs/tutorial-operator.md")
+BLOCKS = blocks("docs/publishing.md", "docs/operations.md")
 EXPECTED = {
     "collection": r"published: jobs=5 in .* session drive",
     "raw": r"published: jobs=2 in .* session pair",

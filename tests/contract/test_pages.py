@@ -34,13 +34,13 @@ LOG_EVENT = re.compile(r'log\.(debug|info|warning|error|exception|critical)\(\s*
 
 
 def test_documented_log_events_match_the_code() -> None:
-    """docs/operations.md lists exactly the worker's log events, each with the correct level."""
+    """docs/log-events.md lists exactly the worker's log events, each with the correct level."""
     logged: dict[str, set[str]] = {}
     for file in (ROOT / "worker").rglob("*.py"):
         for level, event in LOG_EVENT.findall(file.read_text(encoding="utf-8")):
             logged.setdefault(event, set()).add("error" if level == "exception" else level)
-    section = OPERATIONS.split("## Log events")[1].split("\n## ")[0]
-    rows = re.findall(r"^\| ((?:`[a-z_.]+`(?:, )?)+) \| ([a-z, ]+) \|", section, re.MULTILINE)
+    page = (ROOT / "docs/log-events.md").read_text(encoding="utf-8")
+    rows = re.findall(r"^\| ((?:`[a-z_.]+`(?:, )?)+) \| ([a-z, ]+) \|", page, re.MULTILINE)
     explained: dict[str, set[str]] = {}
     for events, levels in rows:
         names, row_levels = re.findall(r"`([a-z_.]+)`", events), levels.split(", ")
@@ -80,9 +80,11 @@ def test_relative_links_resolve(page: Path) -> None:
 
 
 def anchors(file: Path) -> set[str]:
-    """Compute the link anchors of a page's headings."""
-    headings = re.findall(r"^#+ (.+)$", file.read_text(encoding="utf-8"), re.MULTILINE)
-    return {re.sub(r"[^a-z0-9 -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    """Compute a page's link anchors: those of its headings, and the explicit ones."""
+    text = file.read_text(encoding="utf-8")
+    headings = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
+    explicit = set(re.findall(r'<a id="([^"]+)">', text))
+    return explicit | {re.sub(r"[^a-z0-9 -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def test_architecture_names_every_top_level_module() -> None:

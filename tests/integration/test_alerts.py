@@ -90,16 +90,14 @@ def test_rule_tests_fail_when_a_rule_is_broken(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule["alert"])
 def test_each_alert_has_its_runbook(rule: dict[str, Any]) -> None:
-    """Each alert links to a runbook section that explains what it means and how to diagnose and resolve it."""
+    """Each alert links to a row of the runbook that says what it means and what to do."""
     page, _, anchor = rule["annotations"]["runbook"].partition("#")
     assert (ROOT / page).samefile(ROOT / "docs/runbook.md")
     assert anchor == rule["alert"].lower()
-    section = re.search(rf"^### {rule['alert']}\n(.*?)(?=^##|\Z)", RUNBOOK, re.MULTILINE | re.DOTALL)
-    assert section is not None
-    assert all(f"**{part}**" in section[1] for part in ("Means", "Look", "Do"))
+    assert re.search(rf'^\| <a id="{anchor}"></a>{rule["alert"]} \| [^|]+\. \| [^|]+\. \|$', RUNBOOK, re.MULTILINE)
 
 
-def test_every_runbook_section_belongs_to_an_existing_alert() -> None:
-    """The runbook has exactly one section for each alert rule."""
-    sections = set(re.findall(r"^### (Heimdall[A-Z]\w+)$", RUNBOOK, re.MULTILINE))
-    assert sections == {rule["alert"] for rule in RULES}
+def test_every_runbook_row_belongs_to_an_existing_alert() -> None:
+    """The runbook has exactly one row for each alert rule."""
+    rows = re.findall(r"</a>(Heimdall[A-Z]\w+) \|", RUNBOOK)
+    assert sorted(rows) == sorted({rule["alert"] for rule in RULES})

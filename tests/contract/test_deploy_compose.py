@@ -187,7 +187,7 @@ def _knows(scheme: str, user: str, password: str) -> bool:
 
 
 def test_every_development_password_equals_its_user_name() -> None:
-    """Development passwords equal the user names, so nobody mistakes them for secrets (docs/permissions.md)."""
+    """Development passwords equal the user names, so nobody mistakes them for secrets (docs/security.md)."""
     assert all(_knows("amqp", user["name"], user["name"]) for user in DEFINITIONS["users"] if user["password_hash"])
     hashed = re.findall(r"^user (\w+) on #", USERS_ACL, re.MULTILINE)
     assert hashed

@@ -1,4 +1,4 @@
-"""Check the tables in docs/permissions.md against real servers with the users defined in deploy/."""
+"""Check the tables in docs/security.md against real servers with the users defined in deploy/."""
 
 import base64
 import http.client
@@ -24,7 +24,7 @@ from worker.feedback.trial.evidence import _REPLACE
 from worker.store.shares import _FILL
 
 pytestmark = pytest.mark.slow
-PAGE = (ROOT / "docs/permissions.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/security.md").read_text(encoding="utf-8")
 ACCESS_REFUSED, PRECONDITION_FAILED = 403, 406
 UNAUTHORIZED = 401
 REFUSED = {ACCESS_REFUSED, PRECONDITION_FAILED}
@@ -55,7 +55,7 @@ class Cell(NamedTuple):
 
 def table(heading: str, users: list[str]) -> list[Cell]:
     """Parse the permission table under `heading` into one `Cell` per action and user."""
-    section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0].replace("`", "")
+    section = PAGE.split(f"\n### {heading}\n")[1].split("\n#")[0].replace("`", "")
     _, *rows = re.findall(r"^\| (.+) \| (.+) \|$", section, re.MULTILINE)
     return [
         Cell(action, user, who == "everybody" or user in who.split(", "))
@@ -193,7 +193,7 @@ def name_of(cell: Cell) -> str:
 def test_rabbitmq_permissions_match_the_documentation(
     secured: Secured, logins: dict[str, pika.BlockingConnection], cell: Cell
 ) -> None:
-    """RabbitMQ allows or denies each action for each user as docs/permissions.md says."""
+    """RabbitMQ allows or denies each action for each user as docs/security.md says."""
 
     def act() -> None:
         if cell.action in HTTP_ACTIONS:
@@ -278,7 +278,7 @@ REDIS_ACTIONS: dict[str, Callable[[redis_client.Redis], object]] = {
 
 @pytest.mark.parametrize("cell", REDIS_CELLS, ids=name_of)
 def test_redis_permissions_match_the_documentation(secured: Secured, cell: Cell) -> None:
-    """Redis allows or denies each action for each user as docs/permissions.md says."""
+    """Redis allows or denies each action for each user as docs/security.md says."""
     with redis_client.Redis.from_url(secured.redis("heimdall")) as administrator:
         administrator.set("heimdall:result:a", b"{}", ex=60)
 
@@ -306,7 +306,7 @@ def test_redis_rejects_unauthenticated_clients(secured: Secured, user: str | Non
 
 
 def test_tested_actions_match_the_documented_actions() -> None:
-    """The tests cover exactly the actions that docs/permissions.md lists."""
+    """The tests cover exactly the actions that docs/security.md lists."""
     assert {action for action, _, _ in AMQP_CELLS} == ACTIONS.keys() | HTTP_ACTIONS.keys()
     assert {action for action, _, _ in REDIS_CELLS} == REDIS_ACTIONS.keys()
 

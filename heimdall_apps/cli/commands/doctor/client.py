@@ -53,7 +53,7 @@ _NO_ANSWER: Final = (
 )
 _GRANT_EVENTS: Final = (
     "for `heimdall follow` and `heimdall map`, grant this user the permissions of `client`, as listed in "
-    "docs/permissions.md"
+    "docs/security.md"
 )
 _RATE: Final = 50_000.0
 _SAMPLES: Final = 64
@@ -236,7 +236,7 @@ def _publish_remedy(error: PublishRefused | BrokerUnreachable | LocalizationTime
             "are up"
         )
     if "ACCESS_REFUSED" in str(error):
-        return "grant this user the permissions of `acquisition`, as listed in docs/permissions.md"
+        return "grant this user the permissions of `acquisition`, as listed in docs/security.md"
     return "start a worker, which declares the exchanges and queues, or import definitions.json without its users"
 
 

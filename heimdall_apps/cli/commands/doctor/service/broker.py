@@ -52,7 +52,7 @@ BROKER: Final = Part("RabbitMQ")
 _RELEASE: Final = "3.10"
 _SMALLER_MESSAGES: Final = "4"
 _MESSAGE_BYTES: Final = 16 * 1024 * 1024
-_GRANT: Final = "grant this user the permissions of `worker`, as listed in docs/permissions.md"
+_GRANT: Final = "grant this user the permissions of `worker`, as listed in docs/security.md"
 _MISSING: Final = "import deploy/rabbitmq/definitions.json without its users, or set HEIMDALL_DECLARE_TOPOLOGY=true"
 _OTHERWISE: Final = (
     "it already exists with other properties: delete it when it is empty, or keep it by setting "

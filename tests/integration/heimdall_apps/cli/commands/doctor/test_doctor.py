@@ -225,7 +225,7 @@ def test_missing_configure_permission_is_reported(
     own = {"configure": "^amq\\.gen.*$", "write": ".*", "read": ".*"}
     management(broker, "PUT", f"/permissions/{vhost}/{urlsplit(broker.url).username}", own)
     wrong = examine("--only", "rabbitmq").wrong()
-    assert all("permissions.md" in wrong[f"RabbitMQ: {kind} heimdall.dead"]["cure"] for kind in ("exchange", "queue"))
+    assert all("security.md" in wrong[f"RabbitMQ: {kind} heimdall.dead"]["cure"] for kind in ("exchange", "queue"))
 
 
 @pytest.mark.usefixtures("declared")
@@ -293,7 +293,7 @@ def test_missing_broker_permission_is_reported(
     management(broker, "PUT", f"/permissions/{vhost}/{user}", own)
     diagnosis = examine("--only", "rabbitmq", DECLARE_TOPOLOGY="false")
     assert faults[0] in [name.removeprefix("RabbitMQ: ") for name in diagnosis.wrong()]
-    assert all("permissions.md" in fault["cure"] for fault in diagnosis.wrong().values())
+    assert all("security.md" in fault["cure"] for fault in diagnosis.wrong().values())
     rights = {name for name in diagnosis.wrong() if name.startswith(("RabbitMQ: publish", "RabbitMQ: consume"))}
     assert rights <= {f"RabbitMQ: {fault}" for fault in faults}
 

@@ -1,6 +1,24 @@
 """The checklist that a version must pass before it is promoted, applied to the record of its trial.
 
-docs/rollout-reference.md, "The checklist", explains each point.
+A candidate passes these points if:
+
+- *rollback*: it is not marked as failed.
+- *samples*: both versions have run on `SAMPLES` samples.
+- *failures*: it has given a fix wherever production did, except where it rightly rejects noise.
+- *error rate*: its error rate on the same samples exceeds production's by at most `_MORE_ERRORS`.
+- *latency*: it takes at most `SLOWER` times as long as production, or is fast enough for `PROMISED_S`.
+- *places*: it was compared with production at `PLACES` places, or beacons confirm it.
+- *contradictions*: at most `CONTRADICTIONS` of its fixes contradict production's.
+- *distance*: its fixes are within `MEDIAN_SIGMAS` and `MEAN_OFFSET_SIGMAS` of production's.
+- *ellipses*: they are at most `WIDER` times as wide as production's. They may be far narrower only if the fixes have
+  moved, because nearly the same fixes cannot be much more accurate.
+- *beacon error*: its median error is at most `LARGER_ERROR` times production's, and no beacon test rejects it.
+- *beacon coverage*: it reaches `COVERAGE`, or is at most `_FEWER_HITS` below production's.
+
+With fewer than `BEACON_FIXES` beacon fixes, the last two points are skipped, unless the candidate fails them by far.
+
+Beacons *confirm* a candidate if it passes those two points, and `lacking_proof` finds nothing. The points on agreement
+with production are then waived, if the candidate is clearly more accurate or was started with `--expect-change`.
 """
 
 import math

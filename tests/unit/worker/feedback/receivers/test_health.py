@@ -1,4 +1,17 @@
-"""Tests of the receivers' health: on simulated IQ that the real models locate, and on readings made by hand."""
+"""Tests of the receivers' health: on simulated IQ that the real models locate, and on readings made by hand.
+
+The trials on the real POWDER walks replay the powers in time order, and locate them with the example network.
+docs/receiver-health.md gives their results. With a plain centroid as the model, the same walks raise one or two false
+`level` alerts a day. The simulated trials give:
+
+| fault | named within |
+|---|---|
+| a loss of 10 dB or a delay of 2 µs, with fixed or spread transmitters | 30 sampled jobs |
+| a loss of 10 dB, with six fixed transmitters that fade by 2 dB | 60 sampled jobs |
+| a LoRa gateway is 50 µs late, and four uplinks in five reach only three gateways | 600 jobs |
+
+The last trial has 2.7 µs of scatter. It is optimistic: real uplinks with that scatter do much worse.
+"""
 
 import json
 from base64 import b64encode

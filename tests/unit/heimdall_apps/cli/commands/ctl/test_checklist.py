@@ -1,4 +1,28 @@
-"""Tests of a trial's record and the checklist for a promotion, on simulated fixes and on real measurements."""
+"""Tests of a trial's record and the checklist for a promotion, on simulated fixes and on real measurements.
+
+`pytest tests/unit -k "test_contradiction or test_checklist"` reproduces both tables.
+
+The simulations draw errors like those of the demo network. The good canaries are also tested with heavy tails, a few
+transmitters whose errors repeat, and anticorrelated errors.
+
+| simulated canary | withdrawn without beacons | passes `judge` after 300 jobs |
+|---|---|---|
+| retrained, and as good as production | 0 of 500 | at least 99 of 100 |
+| as good or up to a hundred times better, but with other errors | 0 of 500 | only with beacons |
+| east and north swapped, or shifted by 10 sigmas | 20 of 20, within 40 comparisons | 0 of 20 |
+| shifted by 3 sigmas, or overconfident | not reliably | 0 of 20 each |
+| 20 km off in a ninth of the area, or mirrored in a tenth of the jobs | not reliably | 0 of 20 each |
+
+For the next table, small networks are trained on the real POWDER measurements, and judged on parts of the map that they
+have not seen. Each window of 300 consecutive jobs gets one verdict. The transmitter was carried on foot, so most
+windows have fewer than 20 places, and too little evidence. The defective networks have narrow ellipses, or fixes that
+are shifted or pulled to the centre.
+
+| real networks | without beacons | with beacons |
+|---|---|---|
+| without a defect, 78 windows | 0 fail, 24 pass, 0 are withdrawn | 3 fail, 23 pass, 0 are withdrawn |
+| defective, 21 windows with a coverage below 70 % | 0 pass | all fail |
+"""
 
 from functools import cache
 from itertools import permutations

@@ -1,7 +1,8 @@
-"""Run the example that keeps every fix, with the user that docs/archive.md makes and a real PostgreSQL."""
+"""Run the example that keeps every fix, with the user that docs/publishing.md makes and a real PostgreSQL."""
 
 import asyncio
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -17,7 +18,6 @@ from tests.acceptance.test_dead_letters import sender
 from tests.support.checkout import ROOT
 from tests.support.models import metadata, tone
 from tests.support.own_servers import needs_own_servers
-from tests.support.pages import blocks
 from tests.support.postgres import running_postgres
 from tests.support.secured import secured_servers
 from tests.support.station import station
@@ -25,6 +25,7 @@ from tests.support.waiting import until
 from tests.support.worlds import copied_registry
 
 pytestmark = [pytest.mark.slow, needs_own_servers]
+PAGE = ROOT / "docs/publishing.md"
 WINDOWS = {"heimdall:samples": [{"sample_start": start, "sample_count": 512} for start in (0, 512)]}
 
 
@@ -48,8 +49,8 @@ async def test_every_fix_is_kept_once_across_restarts(registry_file: Path, tmp_p
         psycopg.connect(url, autocommit=True) as database,
         station(servers.amqp("worker"), servers.redis("worker"), copied_registry(registry_file, tmp_path)) as world,
     ):
-        (block,) = blocks("docs/archive.md")
-        for line in block.text.splitlines():
+        (block,) = re.findall(r"<!-- own: archive user -->\n```sh\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+        for line in block.splitlines():
             servers.broker.ctl(*shlex.split(line.replace("$PASSWORD", "archive"))[1:])
         world.worker(HEIMDALL_DECLARE_TOPOLOGY="false")
 

@@ -17,7 +17,7 @@ from tests.support.wheels import install_wheel
 
 pytestmark = pytest.mark.slow
 
-PROGRAMS = {block.name: block.text for block in blocks("docs/python.md", "docs/retries.md", "docs/testing.md")}
+PROGRAMS = {block.name: block.text for block in blocks("docs/python.md")}
 EXAMPLES = {
     example.name: example
     for module in (heimdall, heimdall.testing)

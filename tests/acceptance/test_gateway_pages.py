@@ -256,7 +256,8 @@ def test_curl_commands_of_the_manual_run_as_written(
         rows.append(f"{name},{receiver.geolocation.latitude},{receiver.geolocation.longitude}")
     (terminal.folder / "receivers.csv").write_text("\n".join(rows))
     printed = {}
-    for block in blocks("docs/gateway.md"):
+    documented = {block.name: block for block in blocks("docs/gateway.md")}
+    for block in (documented["upload"], documented["recent"]):
         text = block.text.replace("http://127.0.0.1:8090", gateway.process.http_url).replace("curl", "curl --silent")
         printed[block.name] = json.loads(terminal.run(block._replace(text=text))[1])
     result = printed["upload"]

@@ -1,4 +1,4 @@
-"""Run docs/tutorial-web.md as written, with a real gateway and the demo model."""
+"""Run the tutorial in docs/gateway.md as written, with a real gateway and the demo model."""
 
 import re
 import shutil
@@ -12,7 +12,7 @@ from tests.support.gateways import running_gateway
 from tests.support.pages import Terminal, blocks
 from tests.support.station import Station, station
 
-BLOCKS = blocks("docs/tutorial-web.md")
+BLOCKS = blocks("docs/gateway.md")
 EXPECTED = {
     "predict": r'"job_id":"my-first-job".*"position":\{"latitude":4[45]\.',
     "look up": r'"job_id":"my-first-job".*"position":\{"latitude":4[45]\.',
@@ -20,6 +20,8 @@ EXPECTED = {
     "events": r"event: localization\.complete\n(.*\n)?data: .*latitude",
 }
 """The regular expression that each code block's output must match."""
+REFERENCE = ["upload", "recent"]
+"""The page's blocks after the tutorial, which test_gateway_pages.py runs."""
 
 
 @pytest.fixture
@@ -34,7 +36,7 @@ def demo(amqp_url: str, redis_url: str, tmp_path: Path) -> Iterator[Station]:
 
 def test_every_code_block_has_an_expected_output() -> None:
     """`EXPECTED` lists the tutorial's code blocks in order."""
-    assert [block.name for block in BLOCKS] == list(EXPECTED)
+    assert [block.name for block in BLOCKS] == [*EXPECTED, *REFERENCE]
 
 
 @pytest.mark.slow
@@ -44,7 +46,7 @@ def test_web_tutorial_runs_as_written(demo: Station, tmp_path_factory: pytest.Te
     terminal = Terminal(demo, tmp_path_factory.mktemp("reader"))
     token = terminal.environment["HEIMDALL_GATEWAY_TOKEN"] = "token-of-the-tutorial"
     with running_gateway(demo, HEIMDALL_GATEWAY_TOKEN=token) as gateway:
-        for block in BLOCKS:
+        for block in BLOCKS[: len(EXPECTED)]:
             text = block.text.replace("http://127.0.0.1:8090", gateway.process.http_url)
             code, output = terminal.run(block._replace(text=text), terminal.shows_a_fix)
             assert re.search(EXPECTED[block.name], output), (block.name, output)

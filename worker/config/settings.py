@@ -210,7 +210,7 @@ class Settings(BaseSettings):
     provider_options: Annotated[dict[str, dict[str, str]], NoDecode] = Field(
         {},
         description="ONNX Runtime's options for each execution provider, as JSON: "
-        '`{"CUDAExecutionProvider": {"device_id": 1}}`. See [providers](faster-inference.md#execution-providers).',
+        '`{"CUDAExecutionProvider": {"device_id": 1}}`. See [providers](evaluation.md#execution-providers).',
     )
     provider_fallback: bool = Field(
         False, description="Serve even if one of the execution providers cannot be started."

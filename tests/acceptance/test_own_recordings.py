@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 
 PAGE = (ROOT / "docs/quickstart.md").read_text(encoding="utf-8")
 BLOCKS = dict(re.findall(r"<!-- own: (.+?) -->\n```\w+\n(.*?)```", PAGE, re.DOTALL))
-HOW_TO = {block.name: block.text for block in blocks("docs/arrivals.md", "docs/clocks.md", "docs/tracks.md")}
+HOW_TO = {block.name: block.text for block in blocks("docs/arrivals.md", "docs/clocks.md", "docs/map.md")}
 DCF77 = (50.0152, 9.0112)
 
 pytestmark = pytest.mark.slow

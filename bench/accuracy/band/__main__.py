@@ -60,7 +60,7 @@ def row(name: str, chosen: Sequence[Trial]) -> str:
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Print the table of docs/band.md."""
+    """Print the table of bench/accuracy/README.md."""
     parser = argparse.ArgumentParser(prog="python -m bench.accuracy.band", description=__doc__)
     parser.add_argument("--scenes", type=int, default=30, help="each takes some seconds")
     parser.add_argument("--decoy-scenes", type=int, default=5, help="further scenes in which nothing can be located")

@@ -1,8 +1,9 @@
-"""Measure the built-in model's accuracy with default settings in simulated scenarios, and write the manual's table.
+"""Measure the built-in model's accuracy with default settings in simulated scenarios, and write their tables.
 
     python -m bench.accuracy.timing.situations
     python -m bench.accuracy.timing.situations hopping FT8 --scenes 20
 
+The whole table goes to bench/accuracy/README.md, and an excerpt to docs/builtin-model.md.
 Exits with 1 if an accuracy target is missed.
 """
 
@@ -28,6 +29,7 @@ from heimdall.wire.job import Arrival
 from heimdall.wire.transmitter import Transmitter
 
 CARD: Final = Path("docs/builtin-model.md")
+WHOLE_TABLE: Final = Path("bench/accuracy/README.md")
 SCENES: Final = 50
 CONFIDENCE: Final = 0.95
 MAX_MISLEADING: Final = 0.1
@@ -225,6 +227,22 @@ DOUBTS: Final = (
     *_faulty("periodic interference alone", _QUIET, mistakes.own_pattern, (4, 3)),
 )
 ROWS: Final = (*CONDITIONS, *SIGNALS, *DOUBTS)
+EXCERPT: Final = frozenset(
+    {
+        ("clean", 7),
+        ("sky wave, three modes that fade", 5),
+        ("car in a city", 5),
+        ("echoes of 2 to 20 µs", 7),
+        ("3 to 6 radii outside", 7),
+        ("FM", 3),
+        ("one wrong clock", 5),
+        ("one wrong clock", 4),
+        ("one wrong clock", 3),
+        ("aircraft without a height", 4),
+    }
+)
+"""The manual's rows, by name and number of receivers: common conditions, and the faults that most often mislead."""
+_EXCERPT_COLUMNS: Final = ("situation", "receivers", "median error", "median semi-axis", "covered", "flagged", "wrong")
 
 
 class _Fix(NamedTuple):
@@ -308,12 +326,27 @@ def _line(row: SituationTargets, figures: SituationFigures) -> str:
     return f"|{row.name}|{row.situation.receivers}|{figures.refused:.1%}|{'|'.join(cells)}|"
 
 
+def excerpt(lines: Sequence[str]) -> list[str]:
+    """Reduce the whole table to the manual's rows and columns. The totals below the table are kept."""
+    head, rule, *rows = (line.split("|")[1:-1] for line in lines if line.startswith("|"))
+    columns = [head.index(name) for name in _EXCERPT_COLUMNS]
+    shown = [head, rule, *(row for row in rows if (row[0], int(row[1])) in EXCERPT)]
+    table = [f"|{'|'.join(row[column] for column in columns)}|" for row in shown]
+    return table + [line for line in lines if not line.startswith("|")]
+
+
+def _write(page: Path, lines: Sequence[str]) -> None:
+    page.write_text(_TABLE.sub("\n".join(["", *lines, "", ""]), page.read_text("utf-8")), "utf-8")
+    print(f"written: {page}")
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", help="only the situations whose names contain one of these")
     parser.add_argument("--scenes", type=int, default=SCENES, help="per row (default: %(default)s)")
-    parser.add_argument("--card", type=Path, default=CARD, help="written if all rows run with the default of scenes")
+    parser.add_argument("--card", type=Path, default=CARD, help="gets the excerpt, after a run with the defaults")
+    parser.add_argument("--table", type=Path, default=WHOLE_TABLE, help="gets the whole table, after such a run")
     given = parser.parse_args(argv)
     shares = ("covered", "flagged", "warned", "misleading", "wrong")
     heads = ("receivers", "refused", "median error", "median semi-axis", *shares)
@@ -335,8 +368,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         print(lines[-1], *["MISSED: wrong"] * (count > limit * jobs))
         failed |= count > limit * jobs
     if not given.names and given.scenes == SCENES:
-        given.card.write_text(_TABLE.sub("\n".join(["", *lines, "", ""]), given.card.read_text("utf-8")), "utf-8")
-        print(f"written: {given.card}")
+        _write(given.table, lines)
+        _write(given.card, excerpt(lines))
     return int(failed)
 
 

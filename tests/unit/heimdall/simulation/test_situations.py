@@ -9,6 +9,7 @@ from bench.accuracy.timing import situations
 from bench.accuracy.timing.situations import ROWS, SituationFigures, SituationTargets, main, measure
 from heimdall.numerics.geo.wgs84 import geodesic_distance_m
 from heimdall.simulation.situations import Situation, simulate
+from tests.support.checkout import ROOT
 
 SCENES = 10
 CASES = [ROWS[0], *(pytest.param(row, marks=pytest.mark.slow) for row in ROWS[1:])]
@@ -37,15 +38,29 @@ def test_simulated_receivers_have_the_default_spacing():
 
 
 def test_command_updates_the_model_card_and_reports_missed_targets(tmp_path, monkeypatch, capsys):
-    """The results table in the model card is replaced, and the surrounding text is kept."""
+    """The whole table and the card's excerpt are replaced, and the surrounding text is kept."""
     row = SituationTargets("clean", Situation(receivers=3, duration_s=0.05))
     monkeypatch.setattr(situations, "SCENES", 2)
     monkeypatch.setattr(situations, "ROWS", [row, replace(row, name="too hard", max_median_m=0.1)])
-    card = tmp_path / "card.md"
-    card.write_text("before\n<!-- situations -->\nold\n<!-- /situations -->\nafter\n")
-    assert main(["--card", str(card)]) == 1
+    monkeypatch.setattr(situations, "EXCERPT", {("clean", 3)})
+    card, table = tmp_path / "card.md", tmp_path / "table.md"
+    for page in (card, table):
+        page.write_text("before\n<!-- situations -->\nold\n<!-- /situations -->\nafter\n")
+    assert main(["--card", str(card), "--table", str(table)]) == 1
     assert "MISSED: median" in capsys.readouterr().out
-    lines = card.read_text().splitlines()
-    assert (lines[0], lines[-1], "old" in lines) == ("before", "after", False)
+    shown, lines = card.read_text().splitlines(), table.read_text().splitlines()
+    for page in (shown, lines):
+        assert (page[0], page[-1], "old" in page) == ("before", "after", False)
+    assert [line.split("|")[1] for line in shown if line.startswith("|")] == ["situation", "---", "clean"]
     assert sum(line.startswith(("|clean|3|0.0%|", "|too hard|3|")) for line in lines) == 2
     assert SituationFigures(refused=1.0).missed(row) == ["refused"]
+
+
+def test_manual_shows_an_excerpt_of_the_whole_table():
+    """Every row that is chosen for the manual exists, and has the same figures on both pages."""
+    whole, shown = (
+        (ROOT / page).read_text("utf-8").split("situations -->")[1].strip().splitlines()[:-2]
+        for page in (situations.WHOLE_TABLE, situations.CARD)
+    )
+    assert {(row.name, row.situation.receivers) for row in ROWS} >= situations.EXCERPT
+    assert shown == situations.excerpt(whole)

@@ -17,6 +17,7 @@
 import csv
 import io
 import logging
+import re
 import math
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -44,6 +45,8 @@ _EARTH_RADII_M: Final = (6.34e6, 6.4e6)
 """The range of distances from the Earth's centre to a receiver, from the poles to above the equator's mountains."""
 _SAME_ALTITUDE_M: Final = 1.0
 """Difference up to which two statements of one altitude agree. One may be rounded to whole metres."""
+_OTHER_ALTITUDE: Final = re.compile(r"ele|masl|.*msl", re.IGNORECASE)
+"""Properties that give the ground's altitude, or one above sea level. They may differ from a geometry's altitude."""
 _HIGHEST_LOCAL_M: Final = 20e3
 """Largest z that may be a height. A national grid's x and y alone can be as large as the Earth's radius."""
 RECEIVER_COLUMNS: Final = {
@@ -150,7 +153,10 @@ def _feature(feature: Any, where: str) -> Receiver:
     place = read_place(feature.get("geometry"), f"{where}: geometry")
     for note in place.notes:
         logger.info("%s", note)
+    longitude, latitude, *altitude_m = place.point.coordinates
     keys = [key for key, value in properties.items() if value not in (None, "")]
+    if any(altitude_m):
+        keys = [key for key in keys if not _OTHER_ALTITUDE.match(key)]
     fields, units = fields_of(keys, RECEIVER_COLUMNS, where)
     for key, field in zip(keys, fields, strict=True):
         if field is None and key.casefold().endswith("ns") and isinstance(properties[key], int | float):
@@ -158,7 +164,6 @@ def _feature(feature: Any, where: str) -> Receiver:
     cells = {field: _cell(properties[key]) for key, field in zip(keys, fields, strict=True) if field in _OF_PROPERTIES}
     row = TableRow(where, {str(field): cell for field, cell in cells.items()}, ",", units)
     numbers = _numbers(row, ())
-    longitude, latitude, *altitude_m = place.point.coordinates
     if any(altitude_m):  # GIS programs write 0 for a layer without heights.
         if "altitude_m" in row.cells and abs(numbers["altitude_m"] - altitude_m[0]) > _SAME_ALTITUDE_M:
             raise CaptureError(

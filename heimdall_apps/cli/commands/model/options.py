@@ -16,6 +16,8 @@ from heimdall_apps.cli.options.parameters import option
 from worker.runtime.child import ChildLimits
 
 _MEBIBYTE: Final = 1024 * 1024
+_UTF16_CONTRACT: Final = rb"\A\xff\xfe.*" + '"inputs"'.encode("utf-16-le")
+"""A contract as PowerShell's `>` saves it."""
 
 
 class Alias(StrEnum):
@@ -63,7 +65,7 @@ class RunOptions:
 class FileKind(Enum):
     """What a command writes, and how every such file begins."""
 
-    CONTRACT = rb'(?s)\A(?:\xef\xbb\xbf)?\s*\{.*"(?:inputs|uncertainty)"\s*:'
+    CONTRACT = rb'(?s)\A(?:\xef\xbb\xbf)?\s*\{.*"(?:inputs|uncertainty)"\s*:|' + _UTF16_CONTRACT
     TRAINING_SET = rb"\APK\x03\x04"
     MODEL = rb"\A\x08"
 

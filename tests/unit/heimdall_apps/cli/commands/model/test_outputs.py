@@ -34,3 +34,14 @@ def test_only_a_file_of_the_same_kind_is_replaced(tmp_path, kind):
             continue
         with pytest.raises(NoSuchModel, match="would overwrite a file that is no"):
             check_output(file, kind, force=True)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_contract_from_powershell_is_replaced(tmp_path, encoding):
+    """Its `>` changes the encoding. Another document in that encoding is still kept."""
+    file = tmp_path / "contract.json"
+    file.write_text(contents()[FileKind.CONTRACT].decode(), encoding)
+    check_output(file, FileKind.CONTRACT, force=True)
+    file.write_text(contents()["map"].decode(), encoding)
+    with pytest.raises(NoSuchModel, match="would overwrite a file that is no contract"):
+        check_output(file, FileKind.CONTRACT, force=True)

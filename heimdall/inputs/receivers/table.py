@@ -17,8 +17,8 @@
 import csv
 import io
 import logging
-import re
 import math
+import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace

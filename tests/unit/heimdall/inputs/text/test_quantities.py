@@ -125,6 +125,16 @@ def test_properties_in_geojson_are_read_like_the_columns_of_a_table(tmp_path: Pa
         read_receivers(features(path, feature([7.6, 45.0], id="a", properties={"clock_offset_ns": 900})))
 
 
+@pytest.mark.parametrize("name", ["ele", "Elevation (m)", "altitude_msl", "masl"])
+def test_geometrys_altitude_wins_over_the_grounds(tmp_path: Path, name: str) -> None:
+    """A mast or the geoid explains the difference. Without an altitude in the geometry, the property is used."""
+    entries = (feature([7.6, 45.0, z], id=f"at {z}", properties={name: 250}) for z in (298, 0))
+    path = features(tmp_path / "rx.geojson", *entries)
+    assert [receiver.geolocation.altitude_m for receiver in read_receivers(path)] == [298, 250]
+    with pytest.raises(CaptureError, match="its geometry has the altitude 298 m, but its properties 250 m"):
+        read_receivers(features(path, feature([7.6, 45.0, 298], id="a", properties={"altitude": 250})))
+
+
 def test_missing_and_malformed_geojson_files_give_different_errors(tmp_path: Path) -> None:
     """The error distinguishes a missing file from a file that is not valid JSON."""
     with pytest.raises(CaptureError, match=not_found()):

@@ -54,15 +54,11 @@ nav:
   - Using the service:
       - Call workers from Python: docs/python.md
       - Publish and read results: docs/publishing.md
-      - Handle errors and retries: docs/retries.md
-      - Test your application: docs/testing.md
-      - Positions in a web application: docs/tutorial-web.md
-      - Keep every fix: docs/archive.md
+      - The HTTP gateway: docs/gateway.md
       - Replace the inference service: docs/switching.md
       - Reference:
           - The wire protocol: docs/wire.md
           - SigMF extension: schemas/heimdall.sigmf-ext.md
-          - The gateway: docs/gateway.md
           - Errors: docs/errors.md
           - Warnings: docs/warnings.md
           - Python API: docs/api.md
@@ -70,30 +66,25 @@ nav:
           - Glossary: docs/glossary.md
           - Changes: CHANGELOG.md
   - Operating it:
-      - Operate a worker: docs/tutorial-operator.md
+      - Operate workers: docs/operations.md
       - Deploy: docs/deployment.md
       - Roll out a model: docs/rollout.md
       - Runbook: docs/runbook.md
       - Scaling and high availability: docs/scaling.md
       - Batching and overload: docs/batching.md
-      - Dead letters: docs/dead-letters.md
       - Receiver health: docs/receiver-health.md
+      - Security and permissions: docs/security.md
       - Reference:
-          - Health checks, tools and logs: docs/operations.md
           - Settings: docs/configuration.md
           - Metrics: docs/metrics.md
-          - Roll-out rules: docs/rollout-reference.md
-          - Users and permissions: docs/permissions.md
-          - Compatibility: docs/compatibility.md
+          - Log events: docs/log-events.md
       - What to expect:
           - Reliability: docs/reliability.md
-          - Security: docs/security.md
           - Benchmarks: docs/benchmarks.md
   - Bringing a model:
       - From PyTorch to production: docs/tutorial-model.md
       - The model contract: docs/model-contract.md
-      - Evaluate a model: docs/evaluation.md
-      - Serve a network faster: docs/faster-inference.md
+      - Evaluate a model, and make it faster: docs/evaluation.md
       - Beacons and retraining: docs/beacons.md
       - The demo network and its model: examples/README.md
   - Locating without servers:
@@ -102,19 +93,17 @@ nav:
       - Timestamps instead of IQ: docs/arrivals.md
       - Receivers without GPS: docs/clocks.md
       - Every transmitter in a band: docs/band.md
-      - Live receivers: docs/live.md
-      - Tracks: docs/tracks.md
-      - Maps: docs/map.md
+      - Maps and tracks: docs/map.md
       - Reference:
-          - File formats: docs/formats.md
-          - Output formats: docs/outputs.md
+          - Input and output formats: docs/formats.md
           - The built-in model: docs/builtin-model.md
           - Methods: docs/methods.md
   - Contributing:
       - Contribute: CONTRIBUTING.md
       - Architecture: docs/architecture.md
-      - Design: docs/design.md
-      - Real data: docs/data.md
-      - Add a file reader: docs/new-reader.md
-      - Cut a release: docs/releasing.md
       - Report a vulnerability: SECURITY.md
+      - Measurements:
+          - Speed: bench/README.md
+          - Accuracy: bench/accuracy/README.md
+          - Fault scenarios: tests/chaos/README.md
+          - Tested systems: deploy/local/matrix/README.md

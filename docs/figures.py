@@ -51,7 +51,7 @@ PARTS: Final = {
             for workload in ("", " --workload narrow", " --workload resnet", " --workload resnet_int8")
         ),
     ),
-    "reliability": Part("docs/reliability.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),
+    "reliability": Part("tests/chaos/README.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),
     "evaluation": Part(
         "examples/models/torino.card.md",
         (
@@ -62,8 +62,8 @@ PARTS: Final = {
     ),
     "situations": Part("docs/builtin-model.md", ("bench.accuracy.timing.situations",)),
     "bound": Part("docs/methods.md", ("bench.accuracy.timing.efficiency",)),
-    "band": Part("docs/band.md", ("bench.accuracy.band", "bench.accuracy.band.picture")),
-    "clocks": Part("docs/clocks.md", ("bench.accuracy.clocks", "bench.accuracy.wander")),
+    "band": Part("bench/accuracy/README.md", ("bench.accuracy.band", "bench.accuracy.band.picture")),
+    "clocks": Part("bench/accuracy/README.md", ("bench.accuracy.clocks", "bench.accuracy.wander")),
     "powder": Part("examples/models/powder.card.md", ("examples.powder", "examples.powder.card")),
     "map": Part("docs/map.md", ("examples.map.pictures", "examples.kiwi.picture")),
     "fuzz": Part(None, ("tests.fuzz",)),

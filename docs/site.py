@@ -23,6 +23,8 @@ from heimdall_apps.cli.command_table import LazyCommands
 from heimdall_apps.cli.main import app
 
 ROOT: Final = Path(__file__).resolve().parent.parent
+_MEASUREMENTS: Final = ("bench", "bench/accuracy", "deploy/local/matrix", "tests/chaos")
+_FOLDERS: Final = (".", "docs", "examples", "examples/models", "schemas", *_MEASUREMENTS)
 _LINK: Final = re.compile(r"\]\((?!https?:|mailto:)([^)#\s]+)")
 
 
@@ -63,8 +65,8 @@ def _run_mkdocs(source: Path, site: Path) -> int:
 
 
 def _pages() -> Iterator[Path]:
-    for pattern in ("*.md", "docs/*.md", "examples/*.md", "examples/models/*.md", "schemas/*.md"):
-        yield from sorted(ROOT.glob(pattern))
+    for folder in _FOLDERS:
+        yield from sorted((ROOT / folder).glob("*.md"))
 
 
 def _linked_files(page: Path) -> Iterator[Path]:

@@ -64,8 +64,8 @@ programs, use `code`; the texts may change. An error is not stored if the job's 
 
 **To try again, use a new `message_id`.** Under the same id, the job gets the same error again.
 
-The job is kept as a [dead letter](dead-letters.md), except after {answered}. An error is `retriable` if the same
-input may succeed later, which applies to these codes and reasons: {retriable}.
+The job is kept as a [dead letter](operations.md#dead-letters), except after {answered}. An error is
+`retriable` if the same input may succeed later, which applies to these codes and reasons: {retriable}.
 """
 
 _REASONS_HEAD: Final = """\

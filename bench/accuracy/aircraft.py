@@ -116,7 +116,7 @@ def main() -> None:
     """Print the table of docs/arrivals.md."""
     data = Path(os.environ.get("HEIMDALL_DATA", "")) / "arrivals/locards"
     if not data.is_dir():
-        sys.exit("needs arrivals/locards in the folder that HEIMDALL_DATA names; see docs/data.md")
+        sys.exit("needs arrivals/locards in the folder that HEIMDALL_DATA names; see CONTRIBUTING.md")
     with tempfile.TemporaryDirectory() as folder:
         survey = Survey(data, Path(folder), _heimdall)
         messages, later = [message for hour in survey.hours(1, 2, 5, 6) for message in hour], survey.hours(5, 6)

@@ -1,7 +1,7 @@
 """`make kiwi`: locate a real transmitter with the built-in model, and draw the fixes on a map.
 
-The recordings are 29 s of DCF77 (77.5 kHz, Mainflingen) from three KiwiSDRs with GNSS time; docs/data.md says where to
-get them. One fix is computed from the whole recording, and further fixes from 10 s windows.
+The recordings are 29 s of DCF77 (77.5 kHz, Mainflingen) from three KiwiSDRs with GNSS time; CONTRIBUTING.md says
+where to get them. One fix is computed from the whole recording, and further fixes from 10 s windows.
 """
 
 import argparse
@@ -41,7 +41,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     given = parser.parse_args(argv)
     recordings = given.data or Path(os.environ.get("HEIMDALL_DATA", ""), RECORDINGS)
     if not recordings.is_file():
-        print(f"{recordings}: no such file; set HEIMDALL_DATA (see docs/data.md), or give DATA=FILE", file=sys.stderr)
+        print(
+            f"{recordings}: no such file; set HEIMDALL_DATA (see CONTRIBUTING.md), or give DATA=FILE", file=sys.stderr
+        )
         return 2
     results = locate(recordings)
     for name, result in results.items():

@@ -2,7 +2,7 @@
 
     python -m examples.kiwi.picture
 
-It needs Chromium, and the three WAV files in the folder that HEIMDALL_DATA names (docs/data.md).
+It needs Chromium, and the three WAV files in the folder that HEIMDALL_DATA names (CONTRIBUTING.md).
 """
 
 import os
@@ -30,7 +30,7 @@ def main() -> int:
     """Generate the HTML report and take a screenshot of it in Chromium. Return 0 on success."""
     files = sorted(Path(os.environ.get("HEIMDALL_DATA", ""), RECORDINGS).glob("*.wav"))
     if not files:
-        print(f"no recordings in $HEIMDALL_DATA/{RECORDINGS}: see docs/data.md", file=sys.stderr)
+        print(f"no recordings in $HEIMDALL_DATA/{RECORDINGS}: see CONTRIBUTING.md", file=sys.stderr)
         return 2
     with tempfile.TemporaryDirectory() as folder, browser() as driver:
         table, page = Path(folder, "receivers.csv"), Path(folder, "fix.html")

@@ -115,7 +115,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = parser.parse_args(argv)
     shared = data_directory() / SAMPLES
     if arguments.data is None and not shared.is_file():
-        print(f"powder: skipped: {shared} is not here; set HEIMDALL_DATA (see docs/data.md), or give DATA=FILE")
+        print(f"powder: skipped: {shared} is not here; set HEIMDALL_DATA (see CONTRIBUTING.md), or give DATA=FILE")
         return 0
     print(HONEST)
     try:

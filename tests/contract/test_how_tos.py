@@ -18,7 +18,7 @@ from tests.support.pages import blocks
 from tests.support.up import terminal
 from worker.config import Settings
 
-EXAMPLES = {block.name: block.text for block in blocks("docs/bad-fix.md", "docs/batching.md", "docs/new-reader.md")}
+EXAMPLES = {block.name: block.text for block in blocks("docs/bad-fix.md", "docs/batching.md", "CONTRIBUTING.md")}
 
 
 def run_python(name, folder):

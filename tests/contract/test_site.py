@@ -6,6 +6,7 @@ import pytest
 
 from docs import site
 from examples.map.browser import browser, emulate
+from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -22,7 +23,7 @@ def test_no_page_loads_anything_from_another_host(built):
     """Scripts, pictures and style sheets are all part of the site."""
     loaded = re.compile(r'<(?:script|img|iframe|link)\b[^>]*\b(?:src|href)="((?:https?:)?//[^"]+)')
     pages = list(built.rglob("*.html"))
-    assert len(pages) > 50
+    assert len(pages) > len(list((ROOT / "docs").glob("*.md")))
     assert {url for page in pages for url in loaded.findall(page.read_text("utf-8"))} == set()
 
 

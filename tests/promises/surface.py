@@ -26,8 +26,8 @@ from typing import Any, get_args
 
 PACKAGES = ("heimdall", "heimdall_apps", "worker")
 ROOT = Path.cwd().resolve()
-FOR_CONTRIBUTORS = {"architecture.md", "design.md", "new-reader.md", "releasing.md"}
-"""Pages about the source. new-reader.md itself says that the helpers in its example may change."""
+FOR_CONTRIBUTORS = {"architecture.md"}
+"""Pages about the source."""
 INPUT_SCHEMAS = ("claim", "control-command", "job-", "model-contract", "sigmf-metadata")
 LOWER = ("minimum", "exclusiveMinimum", "minLength", "minItems", "ge", "gt")
 UPPER = ("maximum", "exclusiveMaximum", "maxLength", "maxItems", "le", "lt")

@@ -41,7 +41,7 @@ def test_the_command_writes_a_map(tmp_path, capsys):
 
 
 def test_missing_recordings_give_a_pointer_to_the_documentation(tmp_path, monkeypatch, capsys):
-    """Without the recordings, the example exits with code 2 and refers to docs/data.md."""
+    """Without the recordings, the example exits with code 2 and refers to CONTRIBUTING.md."""
     monkeypatch.setenv("HEIMDALL_DATA", str(tmp_path))
     assert main([]) == 2
-    assert "docs/data.md" in capsys.readouterr().err
+    assert "CONTRIBUTING.md" in capsys.readouterr().err

@@ -223,9 +223,13 @@ class SceneWatcher:
         number = int(identity(path for captures in opened for path in captures[0].files)[:_DIGITS], 16)
         if journal_number not in {None, number}:
             return ()
-        if files[0].task and all(capture.start_ns is None for captures in opened for capture in captures):
+        task = files[0].task
+        if task and all(capture.start_ns is None for captures in opened for capture in captures):
             opened = _starting_together(opened)
         scene = combined(opened, self._options, named=all(file.receiver in by_id for file in files))
+        if task:  # Every task has the same file names, so only its folder tells its jobs apart.
+            stem = opened[0][0].files[0].stem
+            scene = [replace(span, name=task.name + span.name.removeprefix(stem), title=task.name) for span in scene]
         if journal_number is None:
             for file in files:
                 self._journal.add(_key(file), number)
@@ -243,9 +247,9 @@ def _is_description(path: Path) -> bool:
 
 
 def _starting_together(files: Sequence[Sequence[StoredCapture]]) -> list[list[StoredCapture]]:
-    """Give the files of a task one start time: the second in which the first of them was written."""
-    written_s = min(_written_ns(captures[0].files[0]) for captures in files) // NANOSECONDS
-    return [[replace(capture, start_ns=written_s * NANOSECONDS) for capture in captures] for captures in files]
+    """Give the files of a task one start time: the moment at which the first of them was written."""
+    written_ns = min(_written_ns(captures[0].files[0]) for captures in files)
+    return [[replace(capture, start_ns=written_ns) for capture in captures] for captures in files]
 
 
 def _written_ns(file: Path) -> int:

@@ -64,6 +64,7 @@ RULES: Final = (
         is_harmless=True,
     ),
     Rule("locate", "--wait", "it applies only to watched folders", needs="--watch", is_harmless=True),
+    Rule("publish", "--together", "it applies only to watched folders", needs="--watch", is_harmless=True),
     Rule(
         "publish",
         "--wait",

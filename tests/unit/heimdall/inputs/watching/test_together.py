@@ -263,6 +263,18 @@ def test_each_subfolder_is_one_task(watched, tmp_path):
         assert levels() == [[0.25] * 4, [0.5] * 4, [0.75] * 3]
 
 
+def test_task_is_named_after_its_folder(watched):
+    """That name becomes the session, and starts the job id. The start time, which nobody gave, is not doubted."""
+    watched.start(ARRAYS)
+    for task in ("task-17", "task-18"):
+        save_arrays(watched.folder / task, NAMES)
+        for file in (watched.folder / task).iterdir():
+            os.utime(file, ns=(1_772_360_100_123_456_789,) * 2)
+    spans = [span for (span,) in watched.scenes()]
+    assert [span.name for span in spans] == ["task-17", "task-18"]
+    assert [note for span in spans for note in span.notes if "rounded" in note] == []
+
+
 def test_task_folder_can_be_used_again(watched, tmp_path):
     """Each use is a scene of its own files, also across a restart. A file that was not written again stays out."""
 

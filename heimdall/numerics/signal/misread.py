@@ -34,6 +34,10 @@ _RAIL, _CLIPPED = 0.999, 0.05
 """A signal is clipped if this share of its values lie at full scale. Of uniform values, a thousandth do."""
 _BYTE_RMS: Final = (2.0, 50.0)
 """RMS of a byte that is a sample by itself. Below, it is a sign or empty; a uniform byte has 74."""
+_LOW_BYTE: Final = 2.0**-8
+"""The largest 16-bit value, in full scales, that needs only its low byte."""
+_MOST: Final = 0.5
+"""Share of such values from which samples have 16 bits. With fewer, their low bytes would exceed `_BYTE_RMS`."""
 _ALIKE: Final = 1.5
 """Ratio within which the RMS values of I and Q agree."""
 
@@ -83,6 +87,9 @@ def _wider_type(codes: Codes, datatype: Datatype) -> str | None:
 
 def _narrower_type(codes: Codes, datatype: Datatype) -> str | None:
     """The low byte of a 16-bit sample is uniform if the high byte is more than a sign, unless it just repeats that."""
+    # Many weak receivers beside a strong one have alike bytes too, but then most high bytes are only a sign.
+    if (np.abs(_values(codes, datatype)) <= _LOW_BYTE).mean() > _MOST:
+        return None
     is_repeated = (np.abs(codes[:, 0].astype(np.int16) - codes[:, 1]) <= 1).mean() > 1 - _EVEN
     if datatype.component_bytes == 2 and _are_bytes_alike(codes) and not is_repeated:  # noqa: PLR2004
         return "they seem to be pairs of 8-bit numbers, ci8 or cu8"

@@ -10,6 +10,8 @@ import heimdall
 from bench.accuracy.timing import mistakes
 from bench.accuracy.timing.situations import DOUBTS, measure
 from heimdall.numerics.geo.wgs84 import distance_m
+from heimdall.numerics.signal.datatypes import Datatype
+from heimdall.numerics.signal.misread import why_misread
 from heimdall.simulation import accuracy
 from heimdall.simulation.situations import Situation, simulate
 from heimdall.wire.warnings import WARNING_TABLE, WarningCode
@@ -123,6 +125,15 @@ def test_overdriven_or_12_bit_samples_are_not_taken_for_another_datatype(datatyp
     codes = (2 * 2**15 * values).clip(-(2**15), 2**15 - 1) if datatype == "ci16_le" else 2048 + 500 * values
     capture = replace(scene.capture, samples=codes.astype(f"<{datatype[1]}2").tobytes(), datatype=datatype)
     assert accuracy.covers(heimdall.locate(capture), scene.transmitters[0], 0.999)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_weak_receivers_beside_a_strong_one_are_not_taken_for_8_bit_samples(seed):
+    """Their low bytes and its high bytes vary alike, as I and Q of 8-bit samples do. Those are still recognised."""
+    noise, ci16 = np.random.default_rng(seed).standard_normal((1024, 12, 2)), Datatype.parse("ci16_le")
+    levels = np.array([2**14, *[4] * 11])[:, np.newaxis]
+    assert why_misread((noise * levels).round().clip(-(2**15), 2**15 - 1).astype("<i2").tobytes(), ci16) is None
+    assert "8-bit" in why_misread((noise * 20).astype("i1").tobytes(), ci16)
 
 
 def test_receiver_beyond_180_degrees_has_no_wrong_sign():

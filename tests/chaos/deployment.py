@@ -93,7 +93,7 @@ class Deployment:
     def _start_rabbitmq(self, host: Host) -> None:
         shipped, home = ROOT / "deploy/rabbitmq", host.directory
         (home / "rabbitmq.conf").write_text(
-            (shipped / "cluster.conf").read_text().replace("/etc/rabbitmq", str(shipped))
+            (shipped / "cluster.conf").read_text().replace("/etc/rabbitmq", str(site_folder()))
         )
         (home / "enabled_plugins").write_text((shipped / "enabled_plugins").read_text())
         (home / ".erlang.cookie").write_text(home.parent.name)

@@ -137,7 +137,7 @@ def _account(world: World, deployment: Deployment) -> None:
     answered = confirmed & {call["job"] for call in calls if call["kind"] != PUBLISH and not call["error"]}
     (world.directory / "unheard.json").write_text(json.dumps(sorted(confirmed - answered)))
     answered |= set(deployment.python(host, "client", _STORED, str(world.directory / "unheard.json")))
-    jobs, dead, _ = json.loads(deployment.command(host, "heimdall", "top", "--once", "--json").stdout)["queues"]
+    jobs, dead, *_ = json.loads(deployment.command(host, "heimdall", "top", "--once", "--json").stdout)["queues"]
     world.check("dead letters", dead["ready"] == 0, dead["ready"], 0)
     stored = dict.fromkeys(answered, Answer(""))
     evidence = Evidence(

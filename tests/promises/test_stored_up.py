@@ -14,7 +14,7 @@ import pytest
 from heimdall_apps.stack import installation, up_state
 from heimdall_apps.stack.kept.folder import open_folder
 from heimdall_apps.stack.kept.ownership import refuse_foreign
-from tests.promises.test_stored import RELEASED
+from tests.promises.test_stored import RELEASED, every
 
 
 @pytest.fixture
@@ -42,6 +42,14 @@ def test_upgraded_folder_keeps_its_password(folder):
     migrated = open_folder(folder / "data")
     assert (migrated.password, migrated.began_without_password) == (json.loads(stored)["password"], False)
     assert open_folder(folder / "data") == migrated
+
+
+@every("*/up-format-3.json")
+def test_folder_keeps_its_password_and_token(folder, file):
+    """Users' programs and links hold both."""
+    stored = json.loads(shutil.copy(file, folder / "data/format.json").read_bytes())
+    refuse_foreign(folder)
+    assert open_folder(folder / "data")._asdict() | {"format_version": stored["format_version"]} == stored
 
 
 def test_commands_find_servers_started_by_the_up_command_of_an_old_release(folder):

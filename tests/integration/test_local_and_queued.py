@@ -19,7 +19,7 @@ EXAMPLES = ROOT / "examples" / "models"
 MAY_DIFFER = {
     *("timestamp", "age_ms", "timings_ms", "inference_time_ms", "total_time_ms", "samples_per_second"),
     *("publisher", "input_digest"),  # The digest covers the publisher.
-    *("name", "version", "alias", "model_version"),
+    *("name", "version", "alias", "model_version", "model_name"),
 }
 
 

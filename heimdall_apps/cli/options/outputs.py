@@ -22,8 +22,8 @@ logger = logging.getLogger(__name__)
 
 _PLAIN_MARK: Final = re.compile(f".+={MAY_BE_METRES.pattern}")
 """Matches a `--mark` value whose coordinates could be metres in a local frame, rather than degrees."""
-_OWN_TITLE: Final = b"<title>Heimdall"
-"""The maps of all releases have such a title."""
+_OWN_TITLE: Final = rb"(?s)\A.{0,4081}<title>Heimdall"
+"""The maps of all releases have this title within their first 4 KiB. Further down, a user's page may embed a map."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,7 +45,7 @@ _EARTH_RADII_M: Final = (6.34e6, 6.4e6)
 """The range of distances from the Earth's centre to a receiver, from the poles to above the equator's mountains."""
 _SAME_ALTITUDE_M: Final = 1.0
 """Difference up to which two statements of one altitude agree. One may be rounded to whole metres."""
-_OTHER_ALTITUDE: Final = re.compile(r"ele|masl|.*msl", re.IGNORECASE)
+_OTHER_ALTITUDE: Final = re.compile(r"ele(?:v|[^a-z]|$)|masl|.*msl", re.IGNORECASE)
 """Properties that give the ground's altitude, or one above sea level. They may differ from a geometry's altitude."""
 _HIGHEST_LOCAL_M: Final = 20e3
 """Largest z that may be a height. A national grid's x and y alone can be as large as the Earth's radius."""

@@ -99,20 +99,20 @@ def as_one_channel(options: ReadOptions) -> ReadOptions:
     return replace(options, receivers=(), capture=None, transmitter=None, band_hz=None)
 
 
-def combined(files: Sequence[_Captures], options: ReadOptions, *, named: bool) -> list[Aligned]:
+def combined(files: Sequence[_Captures], options: ReadOptions, *, named: bool, name: str = "") -> list[Aligned]:
     """Combine files that are known to be simultaneous recordings by several receivers.
 
     Args:
         files: the captures of each file, opened with `as_one_channel` and assigned to a receiver.
         options: the user's information about the transmitter.
         named: whether receivers are identified by their ids rather than by their positions.
+        name: the scene's name. By default it is named after its first file.
 
     Raises:
         CaptureError: the files do not fit together.
     """
-    return _aligned(
-        files, [captures[0].receivers[0] for captures in files] if named else _own_receivers(files), options, ""
-    )
+    receivers = [captures[0].receivers[0] for captures in files] if named else _own_receivers(files)
+    return _aligned(files, receivers, options, "", name)
 
 
 def _single_channels(
@@ -296,7 +296,7 @@ def _own_receivers(files: Sequence[_Captures]) -> list[Receiver]:
 
 
 def _aligned(
-    files: Sequence[_Captures], receivers: Sequence[Receiver], options: ReadOptions, why: str
+    files: Sequence[_Captures], receivers: Sequence[Receiver], options: ReadOptions, why: str, name: str = ""
 ) -> list[Aligned]:
     firsts = [captures[0] for captures in files]
     frequencies = {capture.center_frequency for captures in files for capture in captures} - {None}
@@ -318,7 +318,8 @@ def _aligned(
         *_doubts(firsts, common_hz),
         *(note for captures in files for capture in captures for note in capture.notes),
     ]
-    spans = align(firsts[0].files[0].stem, _title(files), (), [_timeline(stream) for stream in streams.values()], notes)
+    timelines = [_timeline(stream) for stream in streams.values()]
+    spans = align(name or firsts[0].files[0].stem, name or _title(files), (), timelines, notes)
     spans = [
         replace(span, files=tuple(file for stream in span.streams for file in stream.files), is_by_order=bool(why))
         for span in spans

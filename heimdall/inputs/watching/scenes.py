@@ -226,10 +226,8 @@ class SceneWatcher:
         task = files[0].task
         if task and all(capture.start_ns is None for captures in opened for capture in captures):
             opened = _starting_together(opened)
-        scene = combined(opened, self._options, named=all(file.receiver in by_id for file in files))
-        if task:  # Every task has the same file names, so only its folder tells its jobs apart.
-            stem = opened[0][0].files[0].stem
-            scene = [replace(span, name=task.name + span.name.removeprefix(stem), title=task.name) for span in scene]
+        name = task.name if task else ""  # Every task has the same file names, so only its folder tells it apart.
+        scene = combined(opened, self._options, named=all(file.receiver in by_id for file in files), name=name)
         if journal_number is None:
             for file in files:
                 self._journal.add(_key(file), number)

@@ -2,7 +2,7 @@
 
 import asyncio
 import gc
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -21,14 +21,17 @@ from heimdall_apps.shadowing import why_worker_is_hidden
 WITH_ECHOES: Final = Conditions(clock_sigma_s=100e-9, echo_s=0.3e-6)
 
 
-def run(scenes: Sequence[FreshScene], model: Path, out: Path, console: Console, *, local: bool) -> bool:
-    """Locate the scenes, print a report and write the fixes. Return whether every scene was located.
+def run(simulate: Callable[[], Sequence[FreshScene]], model: Path, out: Path, console: Console, *, local: bool) -> bool:
+    """Simulate and locate scenes, print a report and write the fixes. Return whether every scene was located.
+
+    The folder and the model are checked first, because simulating many scenes takes minutes.
 
     Raises:
         HeimdallError: the model or the folder cannot be used, or a server or the worker did not start.
     """
     check_outputs(out)
     locator = Locator(model)  # Validates the model now: a worker would silently wait for a usable one.
+    scenes = simulate()
     located = None
     if not local:
         try:

@@ -60,7 +60,7 @@ def demo(  # noqa: PLR0913 - a command's options
     """Locate simulated transmitters through a real broker and worker, and compare the fixes with the truth."""
     try:
         from heimdall.simulation.network import NETWORKS  # noqa: PLC0415
-        from heimdall.simulation.scenes import fresh_scenes  # noqa: PLC0415
+        from heimdall.simulation.scenes import FreshScene, fresh_scenes  # noqa: PLC0415
         from heimdall.simulation.simulator import Conditions  # noqa: PLC0415
         from heimdall_apps.demo.run import WITH_ECHOES, run  # noqa: PLC0415 - these need the extra
     except ImportError as error:
@@ -70,11 +70,14 @@ def demo(  # noqa: PLR0913 - a command's options
         ) from None
     console, conditions = stdout(), WITH_ECHOES if echoes else Conditions()
     model = model or (TORINO_MODEL if network is NetworkName.TORINO else BUILTIN)
+
+    def simulate() -> list[FreshScene]:
+        console.print(f"simulating {jobs} scenes ({NETWORKS[network].title}; {conditions}) …", soft_wrap=True)
+        return list(fresh_scenes(NETWORKS[network], jobs, seed, conditions=conditions))
+
     try:
         out.mkdir(parents=True, exist_ok=True)
-        console.print(f"simulating {jobs} scenes ({NETWORKS[network].title}; {conditions}) …", soft_wrap=True)
-        scenes = list(fresh_scenes(NETWORKS[network], jobs, seed, conditions=conditions))
-        complete = run(scenes, model, out, console, local=local)
+        complete = run(simulate, model, out, console, local=local)
     except (CaptureError, ModelRejected) as error:
         raise error_exit("demo", error, ExitCode.USAGE) from None
     except HeimdallError as error:

@@ -50,6 +50,7 @@ def test_demo_replaces_only_its_own_files(demo, tmp_path, name):
     ran = demo("--local", "--out", ".")
     assert ran.exit_code == 2
     assert f"would overwrite {name}" in ran.output
+    assert "simulating" not in ran.output
     assert (tmp_path / name).read_text() == "the survey of last night"
 
 

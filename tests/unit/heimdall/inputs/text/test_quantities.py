@@ -135,6 +135,13 @@ def test_geometrys_altitude_wins_over_the_grounds(tmp_path: Path, name: str) -> 
         read_receivers(features(path, feature([7.6, 45.0, 298], id="a", properties={"altitude": 250})))
 
 
+def test_unknown_delay_is_reported_beside_an_altitude(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """A property whose name merely begins like `ele` is not set aside as an elevation."""
+    entry = feature([7.6, 45.0, 298], id="a", properties={"electrical_delay_ns": 120})
+    read_receivers(features(tmp_path / "rx.geojson", entry))
+    assert "the property electrical_delay_ns is ignored" in caplog.text
+
+
 def test_missing_and_malformed_geojson_files_give_different_errors(tmp_path: Path) -> None:
     """The error distinguishes a missing file from a file that is not valid JSON."""
     with pytest.raises(CaptureError, match=not_found()):

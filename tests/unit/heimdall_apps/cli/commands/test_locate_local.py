@@ -82,6 +82,19 @@ def test_custom_model_runs_locally_and_writes_an_html_report():
     assert json.loads(heimdall(f"{TABLE} {POWER}").stdout.splitlines()[0])["reason"] == "needs_iq"
 
 
+@pytest.mark.parametrize("embeds_a_map", [False, True])
+def test_map_replaces_only_an_earlier_map(embeds_a_map):
+    """A second run replaces the map of the first. A user's page is kept, also if it has a map further down."""
+    line = f"{TABLE} --map fix.html"
+    assert [heimdall(line).exit_code for _ in range(2)] == [0, 0]
+    page = Path("fix.html")
+    own = b"<title>Survey</title>" + b"<p>Notes</p>" * 400 + (page.read_bytes() if embeds_a_map else b"")
+    page.write_bytes(own)
+    ran = heimdall(line)
+    assert (ran.exit_code, "would overwrite a page that is no map" in ran.stderr) == (2, True), ran.output
+    assert page.read_bytes() == own
+
+
 def test_evaluate_runs_without_a_broker():
     """`evaluate` reports the distance between the local fix and the annotated ground truth."""
     meta = json.loads(Path("scene.sigmf-meta").read_text())

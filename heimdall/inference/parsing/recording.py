@@ -160,14 +160,9 @@ def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, 
 
 def require_declared_datatype(recording: JobDataset, index: int) -> None:
     """Raise `MalformedIq` if a window's bytes evidently have another datatype or byte order than the job declares."""
-    if isinstance(recording.body, bytes):
-        cause = recording.datatype and why_misread(_window(recording, recording.datatype, index), recording.datatype)
-    elif isinstance(part := recording.body[index], StreamedSamples):
-        piece = next(iter(part.part(part.length // 2, part.length).pieces()))
-        cause = why_misread(piece.body, piece.datatype)
-    else:
+    if not isinstance(recording.body, bytes) or recording.datatype is None:  # A file is tested when it is opened.
         return
-    if cause:
+    if cause := why_misread(_window(recording, recording.datatype, index), recording.datatype):
         raise MalformedIq(cause)
 
 

@@ -17,6 +17,7 @@ from heimdall.inputs.files.alignment import (
     overlap,
 )
 from heimdall.inputs.files.formats import Source, all_with_options, open_sources
+from heimdall.inputs.files.misread import Misread
 from heimdall.inputs.files.notes import LeftOut, Routine, unreadable
 from heimdall.inputs.files.readers.kiwi import UnknownWeek
 from heimdall.inputs.files.reading import ReadOptions
@@ -133,7 +134,8 @@ def _single_channels(
             undated[path] = error
             continue
         except CaptureError as error:
-            if not (may_skip and path.is_file()):  # A wrong path is the user's mistake, not a recorder's.
+            # A wrong path or datatype is the user's mistake, not a recorder's.
+            if isinstance(error, Misread) or not (may_skip and path.is_file()):
                 raise
             errors.append(error)
             continue

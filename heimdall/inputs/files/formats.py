@@ -9,6 +9,7 @@ from heimdall.errors import CaptureError, option
 from heimdall.errors.message import Message
 from heimdall.errors.option import Option
 from heimdall.inputs.files.alignment import Aligned
+from heimdall.inputs.files.misread import refuse_misread
 from heimdall.inputs.files.notes import LeftOut
 from heimdall.inputs.files.readers.arrays import open_hdf5, open_mat, open_npy, open_npz
 from heimdall.inputs.files.readers.gnuradio import has_headers, open_gnuradio
@@ -176,7 +177,9 @@ def open_sources(path: Path, options: ReadOptions) -> list[Source]:
         raise CaptureError("standard input cannot be used here: write it to a file, or use `heimdall locate -`")
     if not path.is_file():
         raise CaptureError(f"{path}: {missing(path)}")
-    return all_with_options([_with_level_note(source) for source in opener(path)(path, options)], options)
+    sources = opener(path)(path, options)
+    refuse_misread([source for source in sources if isinstance(source, StoredCapture)])
+    return all_with_options([_with_level_note(source) for source in sources], options)
 
 
 def all_with_options[AnySource: Source](sources: Sequence[AnySource], options: ReadOptions) -> list[AnySource]:

@@ -18,10 +18,11 @@ from heimdall.inputs.job.iq import decode, encode, sample_bytes
 from heimdall.inputs.receivers.listed import clock_of, listed
 from heimdall.inputs.receivers.steadying import oscillators_of
 from heimdall.inputs.receivers.table import read_receivers
+from heimdall.numerics.signal.misread import why_misread
 from heimdall.numerics.signal.resampling import resample
 from heimdall.numerics.signal.streamed import Oscillator, StreamedSamples
 from heimdall.wire.geo import Receiver
-from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION, SampleRange, SigmfMetadata
+from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION, Datatype, SampleRange, SigmfMetadata
 from heimdall.wire.text import abridged
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
@@ -211,13 +212,13 @@ class Capture:
             sample_rate: the new rate, hertz.
 
         Raises:
-            CaptureError: the samples are real-valued, or the rate is too low.
+            CaptureError: the samples are real-valued or not of their datatype, or the rate is too low.
         """
         samples: NDArray[np.complex64] | StreamedSamples
         if isinstance(self.samples, StreamedSamples):
             samples = self.samples.resampled(sample_rate)
         else:
-            samples = resample(self.array(), self.sample_rate, sample_rate)
+            samples = resample(_to_convert(self), self.sample_rate, sample_rate)
         windows = [scaled(window, sample_rate / self.sample_rate, samples.shape[1]) for window in self.windows]
         datatype = "cf32_le" if isinstance(self.samples, bytes) else self.datatype
         return replace(
@@ -269,14 +270,20 @@ def steadied(capture: Capture) -> Capture:
         return capture
     if isinstance(capture.samples, StreamedSamples):
         return replace(capture, samples=capture.samples.steadied(oscillators), receivers=receivers)
-    samples = np.array(
-        [oscillator.taken_out_of(row, rate) for oscillator, row in zip(oscillators, capture.array(), strict=True)]
-    )
+    rows = _to_convert(capture)
+    samples = np.array([oscillator.taken_out_of(row, rate) for oscillator, row in zip(oscillators, rows, strict=True)])
     # Keep integer samples compact. Rescale them, since a full-scale sample would clip when rotated by 45°.
     if is_compact := sample_bytes(capture.datatype) <= sample_bytes("ci16_le"):
         samples /= max(1.0, _HEADROOM * float(np.abs(samples.view(np.float32)).max()))
     datatype = "ci16_le" if is_compact else "cf32_le"
     return replace(capture, samples=samples, datatype=datatype, channels=None, receivers=receivers)
+
+
+def _to_convert(capture: Capture) -> NDArray[np.complex64]:
+    """Decode samples that are sent in another form. Refuse a wrong datatype now, because no worker can see it then."""
+    if isinstance(capture.samples, bytes) and (cause := why_misread(capture.samples, Datatype.parse(capture.datatype))):
+        raise CaptureError(cause)
+    return capture.array()
 
 
 def normalise_receivers_and_time(frozen: Any) -> None:

@@ -16,8 +16,10 @@ from heimdall.wire.sigmf import Datatype
 Codes = NDArray[np.uint8]
 """The bytes of some samples, of the shape (samples, bytes of one I/Q pair)."""
 
-_GLANCE, _LOOK = 64, 4096
-"""Samples that are screened in every job, and that are tested if the first look suspicious."""
+_GLANCE: Final = 64
+"""Samples that are screened in every job."""
+TESTED_SAMPLES: Final = 4096
+"""Samples that are tested if the screened ones look suspicious."""
 _UNIFORM_RMS: Final = 1 / math.sqrt(3)
 _LOUD: Final = 0.6 * _UNIFORM_RMS
 """RMS, in full scales, from which values may be uniform. 64 uniform values fall below it once in 10⁸ jobs."""
@@ -39,7 +41,9 @@ _LOW_BYTE: Final = 2.0**-8
 _MOST: Final = 0.5
 """Share of such values from which samples have 16 bits. With fewer, their low bytes would exceed `_BYTE_RMS`."""
 _ALIKE: Final = 1.5
-"""Ratio within which the RMS values of I and Q agree."""
+"""Ratio within which the RMS values of I and Q agree. The few screened samples of a narrow signal can exceed it."""
+_FEWEST_VALUES: Final = 5
+"""Different values of a byte that is a sample by itself. Under an offset, weak noise has one or two high bytes."""
 
 
 def why_misread(body: bytes | memoryview, datatype: Datatype) -> str | None:
@@ -50,7 +54,7 @@ def why_misread(body: bytes | memoryview, datatype: Datatype) -> str | None:
     codes = np.frombuffer(body, np.uint8, whole_bytes).reshape(-1, datatype.sample_bytes)
     if not _is_suspicious(_middle(codes, _GLANCE), datatype):
         return None
-    cause = next(filter(None, (test(_middle(codes, _LOOK), datatype) for test in _TESTS)), None)
+    cause = next(filter(None, (test(_middle(codes, TESTED_SAMPLES), datatype) for test in _TESTS)), None)
     return cause and f"the samples are declared as {datatype.name}, but {cause}: correct the datatype"
 
 
@@ -61,7 +65,7 @@ def _middle(codes: Codes, count: int) -> Codes:
 
 
 def _is_suspicious(codes: Codes, datatype: Datatype) -> bool:
-    if datatype.component_bytes == 2 and _are_bytes_alike(codes):  # noqa: PLR2004 - a pair of bytes
+    if datatype.component_bytes == 2 and _are_bytes_alike(codes, math.inf):  # noqa: PLR2004 - a pair of bytes
         return True
     return _rms(_values(codes, datatype)[:, 0]) > _LOUD
 
@@ -90,8 +94,10 @@ def _narrower_type(codes: Codes, datatype: Datatype) -> str | None:
     # Many weak receivers beside a strong one have alike bytes too, but then most high bytes are only a sign.
     if (np.abs(_values(codes, datatype)) <= _LOW_BYTE).mean() > _MOST:
         return None
+    if min(len(np.unique(byte)) for byte in codes[:, :2].T) < _FEWEST_VALUES:
+        return None
     is_repeated = (np.abs(codes[:, 0].astype(np.int16) - codes[:, 1]) <= 1).mean() > 1 - _EVEN
-    if datatype.component_bytes == 2 and _are_bytes_alike(codes) and not is_repeated:  # noqa: PLR2004
+    if datatype.component_bytes == 2 and _are_bytes_alike(codes, _ALIKE) and not is_repeated:  # noqa: PLR2004
         return "they seem to be pairs of 8-bit numbers, ci8 or cu8"
     return None
 
@@ -121,14 +127,14 @@ def _has_both_signs(values: NDArray[np.float32]) -> bool:
     return bool(_EVEN < (values < 0).mean() < 1 - _EVEN)
 
 
-def _are_bytes_alike(codes: Codes) -> bool:
+def _are_bytes_alike(codes: Codes, ratio: float) -> bool:
     """Return whether the first two bytes of the samples vary like I and Q of an 8-bit signal, signed or not."""
     pairs = codes[:, :2].view(np.int8).astype(np.float32)
     signed = np.einsum("ij,ij->j", pairs, pairs).tolist()
     pairs = np.abs(pairs) - 128
     for squares in (signed, np.einsum("ij,ij->j", pairs, pairs).tolist()):
         low, high = sorted(math.sqrt(total / len(codes)) for total in squares)
-        if _BYTE_RMS[0] < low and high < min(_BYTE_RMS[1], _ALIKE * low):
+        if _BYTE_RMS[0] < low and high < min(_BYTE_RMS[1], ratio * low):
             return True
     return False
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from heimdall.errors import CaptureError, option
 from heimdall.errors.message import Message
 from heimdall.inputs.files.alignment import Aligned, align
+from heimdall.inputs.files.misread import refuse_misread
 from heimdall.inputs.files.notes import Routine
 from heimdall.inputs.files.reading import ReadOptions
 from heimdall.inputs.files.recording import StoredCapture
@@ -97,6 +98,7 @@ def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list
     """Open a stream and check its hash. Return its captures, and any notes about the hash."""
     meta = stream_path(path, stream)
     captures = open_sigmf(meta, options, separate=True)  # They are aligned by their times.
+    refuse_misread(captures)
     if captures[0].channels != 1:
         raise CaptureError(
             f"{path}: stream {captures[0].title} has {captures[0].channels} channels, but each stream of a collection "

@@ -1,0 +1,95 @@
+"""Tests that a wrong datatype is refused before the client converts the samples, which would hide it."""
+
+import json
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from heimdall import Capture, CaptureError, ReadOptions, load, load_together, receiver
+from tests.support.checkout import ROOT
+from tests.support.real_data import real_data
+
+NAMES = ("roof", "hill", "dam", "mast")
+RECEIVERS = tuple(receiver(name, latitude=45 + row / 10, longitude=7 + row % 2 / 10) for row, name in enumerate(NAMES))
+READING = ReadOptions(sample_rate=48_000, capture_time="2026-01-01T00:00:00Z", receivers=RECEIVERS)
+
+
+def noise(level, offset, dtype, seed=0):
+    """Return the bytes of Gaussian IQ noise."""
+    return np.random.default_rng(seed).normal(offset, level, (8192, 2)).round().astype(dtype).tobytes()
+
+
+def write(folder, bodies):
+    """Write one raw file per receiver."""
+    files = [folder / f"{name}.iq" for name in NAMES]
+    for file, body in zip(files, bodies, strict=True):
+        file.write_bytes(body)
+    return files
+
+
+@pytest.mark.parametrize(
+    ("stored", "true", "stated", "cause"),
+    [
+        ((20, 127.5, "u1"), "cu8", "ci16_le", "pairs of 8-bit numbers"),
+        ((4, 0, "i1"), "ci8", "ci16_le", "pairs of 8-bit numbers"),
+        ((10, 127.5, "u1"), "cu8", "ci8", "unsigned"),
+        ((500, 0, ">i2"), "ci16_be", "ci16_le", "other byte order"),
+    ],
+)
+def test_one_file_per_receiver_is_refused_by_name(tmp_path, stored, true, stated, cause):
+    """The same files load with their true datatype."""
+    files = write(tmp_path, [noise(*stored, seed) for seed in range(4)])
+    assert load_together(files, replace(READING, datatype=true)).capture.num_channels == 4
+    with pytest.raises(CaptureError, match=rf"^roof\.iq: .*{cause}"):
+        load_together(files, replace(READING, datatype=stated))
+
+
+def test_files_of_floats_are_refused_as_integers(tmp_path):
+    """Each float is read as the I and Q of one sample."""
+    floats = np.random.default_rng(0).normal(0, 0.1, (4, 8192)).astype("<f4")
+    with pytest.raises(CaptureError, match=r"^roof\.iq: .*cf32_le"):
+        load_together(write(tmp_path, map(bytes, floats)), replace(READING, datatype="ci16_le"))
+
+
+def test_file_that_shows_the_fault_is_not_just_left_out(tmp_path):
+    """The other receivers are too weak to show it, and would give a wrong fix by themselves."""
+    files = write(tmp_path, [noise(level, 0, "i1") for level in (1, 1, 30, 1)])
+    with pytest.raises(CaptureError, match=r"^dam\.iq: .*8-bit"):
+        load_together(files, replace(READING, datatype="ci16_le"))
+
+
+@pytest.mark.parametrize(
+    ("stored", "datatype"),
+    [((3, 768, "<i2"), "ci16_le"), ((8, 2048, "<u2"), "cu16_le"), ((3, 0, "<i2"), "ci16_le")],
+)
+def test_quiet_receiver_with_an_offset_is_accepted(tmp_path, stored, datatype):
+    """Its high bytes are as large as its low bytes, as I and Q of 8-bit samples are. But they hardly vary."""
+    files = write(tmp_path, [noise(*stored, seed) for seed in range(4)])
+    assert load_together(files, replace(READING, datatype=datatype)).capture.num_channels == 4
+
+
+def test_interleaved_recording_of_a_narrow_signal_is_refused(tmp_path):
+    """In the few samples that are screened, its I and Q differ much in power."""
+    meta = json.loads((ROOT / "examples/scene.sigmf-meta").read_bytes())
+    meta["global"]["core:datatype"] = "ci16_le"
+    (tmp_path / "scene.sigmf-meta").write_text(json.dumps(meta))
+    (ROOT / "examples/scene.sigmf-data").copy_into(tmp_path)
+    with pytest.raises(CaptureError, match="8-bit"):
+        load(tmp_path / "scene.sigmf-meta")
+
+
+def test_bytes_in_memory_are_refused_before_resampling():
+    """A client resamples by itself if the model needs another rate."""
+    capture = Capture(samples=noise(20, 0, "i1"), datatype="ci8", channels=4, sample_rate=48_000, receivers=RECEIVERS)
+    assert capture.resampled(24_000).num_channels == 4
+    with pytest.raises(CaptureError, match="8-bit"):
+        replace(capture, datatype="ci16_le").resampled(24_000)
+
+
+def test_real_8_bit_recording_is_refused_only_as_16_bit():
+    """It holds noise, and pulses of ADS-B."""
+    file, reading = real_data("iq/adsb-1090/modes1.cu8"), ReadOptions(sample_rate=2e6)
+    assert load(file, reading).capture.datatype == "cu8"
+    with pytest.raises(CaptureError, match="declared as ci16_le"):
+        load(file, replace(reading, datatype="ci16_le"))

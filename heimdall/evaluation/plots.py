@@ -10,6 +10,7 @@ from heimdall.errors import CaptureError, HeimdallError
 from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.report import Evaluation
 from heimdall.evaluation.scoring import Array
+from heimdall.infra.whole_files import holds_something_else
 from heimdall.numerics.geo.ellipse import chi_square_scale
 
 if TYPE_CHECKING:
@@ -23,10 +24,20 @@ _RING: Final = np.linspace(0.0, 2.0 * np.pi, 73)
 _ELLIPSE: Final = 0.9
 _MAX_DRAWN: Final = 200
 """Maximum number of ellipses to draw, since more would hide each other. They are sampled evenly from all scenes."""
+_FILES: Final = ("errors.png", "pit.png", "error-map.png", "ellipse-map.png")
+_SOFTWARE: Final = "Heimdall"
+"""Marks the files, in PNG's text field of that name."""
 
 
 class PlotsUnavailable(HeimdallError):
     """The plotting library is not installed."""
+
+
+def foreign_plots(directory: Path) -> list[str]:
+    """Return the names of the files that `draw_all` would replace, although they are not marked as its own."""
+    if find_spec("matplotlib") is None:
+        return []
+    return [name for name in _FILES if holds_something_else(directory / name, f"Software\0{_SOFTWARE}".encode())]
 
 
 def draw_all(evaluation: Evaluation, directory: Path) -> list[Path]:
@@ -49,13 +60,8 @@ def draw_all(evaluation: Evaluation, directory: Path) -> list[Path]:
         )
     if not evaluation.located:
         return []
-    pictures = {
-        "errors.png": _errors(evaluation),
-        "pit.png": _pit(evaluation),
-        "error-map.png": _error_map(evaluation),
-        "ellipse-map.png": _ellipse_map(evaluation),
-    }
-    return [_save(figure, directory / name) for name, figure in pictures.items()]
+    plots = (_errors, _pit, _error_map, _ellipse_map)
+    return [_save(plot(evaluation), directory / name) for name, plot in zip(_FILES, plots, strict=True)]
 
 
 def _figure(width: float, height: float) -> tuple[Figure, Axes]:
@@ -67,7 +73,7 @@ def _figure(width: float, height: float) -> tuple[Figure, Axes]:
 
 def _save(figure: Figure, path: Path) -> Path:
     try:
-        figure.savefig(path, dpi=100)
+        figure.savefig(path, dpi=100, metadata={"Software": _SOFTWARE})
     except OSError as error:
         raise CaptureError(f"--out {path}: {error.strerror}") from None
     return path

@@ -22,8 +22,8 @@ logger = logging.getLogger(__name__)
 
 _PLAIN_MARK: Final = re.compile(f".+={MAY_BE_METRES.pattern}")
 """Matches a `--mark` value whose coordinates could be metres in a local frame, rather than degrees."""
-_OWN_TITLE: Final = rb"(?s)\A.{0,4081}<title>Heimdall"
-"""The maps of all releases have this title within their first 4 KiB. Further down, a user's page may embed a map."""
+_OWN_HEAD: Final = rb"(?s)\A.{0,1024}default-src 'none'[^>]*>\s*<title>Heimdall: "
+"""The maps of all releases begin with such a policy and title. A user's page may have the title, or embed a map."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +119,7 @@ class OutputOptions:
         if not self.map_file.parent.is_dir():
             raise CaptureError(f"--map {self.map_file}: there is no folder {self.map_file.parent}")
         refuse_overwriting(self.map_file, [arrivals] if arrivals else files, "--map")
-        if holds_something_else(self.map_file, _OWN_TITLE):
+        if holds_something_else(self.map_file, _OWN_HEAD):
             raise CaptureError(
                 f"--map {self.map_file}: this would overwrite a page that is no map: choose another name"
             )

@@ -18,7 +18,7 @@ from heimdall.errors.message import for_command
 from heimdall.evaluation.gate import Gate, parse_gate
 from heimdall.evaluation.labels import Labelled, find_labelled
 from heimdall.evaluation.locate import ask_all
-from heimdall.evaluation.plots import PlotsUnavailable, draw_all
+from heimdall.evaluation.plots import PlotsUnavailable, draw_all, foreign_plots
 from heimdall.evaluation.report import METRICS, Evaluation, as_document, evaluate, read_report, write_report
 from heimdall.evaluation.scenes import Scene
 from heimdall_apps.cli.commands.evaluate.model_choice import EvaluatedModel
@@ -117,17 +117,21 @@ def _earlier_scenes(path: Path) -> list[Scene]:
 
 
 def _create_output_folder(out: Path | None) -> None:
-    """Check that the report can be written, and replaces no other file, before sending the first job."""
+    """Check that the report and plots can be written, and replace no other file, before sending the first job."""
     if out is None:
         return
+    refusal = f"--out {out}: choose another folder, because this would overwrite"
     try:
         out.mkdir(parents=True, exist_ok=True)
         if (report := out / REPORT).is_file() and report.stat().st_size:
             read_report(report)
+            return  # The plots beside a report belong to it.
     except OSError as error:
         raise CaptureError(f"--out {out}: {error.strerror}") from None
     except CaptureError as error:
-        raise CaptureError(f"--out {out}: choose another folder, because this would overwrite {error}") from None
+        raise CaptureError(f"{refusal} {error}") from None
+    if foreign := foreign_plots(out):
+        raise CaptureError(f"{refusal} {', '.join(foreign)}, which no evaluation wrote")
 
 
 def _ask(  # noqa: PLR0913 - the command's options

@@ -88,7 +88,7 @@ def test_map_replaces_only_an_earlier_map(embeds_a_map):
     line = f"{TABLE} --map fix.html"
     assert [heimdall(line).exit_code for _ in range(2)] == [0, 0]
     page = Path("fix.html")
-    own = b"<title>Survey</title>" + b"<p>Notes</p>" * 400 + (page.read_bytes() if embeds_a_map else b"")
+    own = b"<title>Heimdall: my survey</title>" + b"<p>Notes</p>" * 400 + (page.read_bytes() if embeds_a_map else b"")
     page.write_bytes(own)
     ran = heimdall(line)
     assert (ran.exit_code, "would overwrite a page that is no map" in ran.stderr) == (2, True), ran.output

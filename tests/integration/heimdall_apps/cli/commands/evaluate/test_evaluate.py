@@ -115,6 +115,19 @@ async def test_report_of_another_program_is_not_overwritten(evaluate: Evaluate, 
     assert (tmp_path / "report.json").read_text() == '{"tests": 12}'
 
 
+@pytest.mark.usefixtures("worker")
+async def test_picture_of_another_program_is_not_overwritten(evaluate: Evaluate, dataset: Path, tmp_path: Path) -> None:
+    """Earlier plots are replaced, also once their report has been moved away."""
+    out = tmp_path / "out"
+    for _ in range(2):
+        assert (await evaluate(dataset, "--out", out)).exit_code == 0
+        (out / "report.json").unlink()
+    (out / "errors.png").write_bytes(b"my own figure")
+    ran = await evaluate(dataset, "--out", out)
+    assert (ran.exit_code, "would overwrite errors.png, which" in " ".join(ran.output.split())) == (2, True)
+    assert (out / "errors.png").read_bytes() == b"my own figure"
+
+
 async def test_saved_reports_are_re_evaluated_without_a_broker(evaluate: Evaluate, tmp_path: Path) -> None:
     """Saved reports can be evaluated together without publishing any jobs."""
     fix = result("job", position={"latitude": TURIN[1] + NORTH_DEG, "longitude": TURIN[0]})

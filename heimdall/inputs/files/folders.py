@@ -28,10 +28,12 @@ from heimdall.inputs.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX,
 from heimdall.inputs.files.sigmf.recording import dataset_path
 from heimdall.inputs.job.omissions import InputReport
 from heimdall.inputs.text.documents import read_as
+from heimdall.wire.job import MAX_SESSION_ID
 from heimdall.wire.text import abridged, printable
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9._-]+")
 _LONGEST_NAME: Final = 60
+_DIGEST_DIGITS: Final = 12
 _NAMED: Final = 5
 _FIRST_SWEEP: Final = 100
 _OTHER_FILES: Final = "files other than recordings"
@@ -139,8 +141,17 @@ def _states(files: Iterable[Path]) -> _States:
 
 
 def slug(name: str) -> str:
-    """Make a name safe for job ids and session ids."""
+    """Make a name safe for job ids."""
     return _NOT_IN_NAMES.sub("-", name).strip("-")[:_LONGEST_NAME] or "recording"
+
+
+def session_of(name: str) -> str:
+    """Turn a name into a session id. Different names stay different, so that their fixes share no track."""
+    shown = printable(name)
+    if len(shown) <= MAX_SESSION_ID:
+        return shown
+    digest = f"-{hashlib.sha256(shown.encode()).hexdigest()[:_DIGEST_DIGITS]}"
+    return shown[: MAX_SESSION_ID - len(digest)] + digest
 
 
 def _dataset_of(meta: Path, files: Iterable[Path]) -> Iterable[Path]:

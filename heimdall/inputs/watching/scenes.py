@@ -133,11 +133,12 @@ class SceneWatcher:
         named = self._named(path)
         if named is None and not first.receivers:
             if path not in self._unnamed:
+                title = f"{task.name}/{first.title}" if task else first.title
                 _warn(
-                    f"{first.title}: not used until its receiver is known: the file name must contain the name of a "
+                    f"{title}: not used until its receiver is known: the file name must contain the name of a "
                     f"receiver from --receivers, or from the folder's {TABLE}"
                 )
-                self._report.hold(_UNNAMED, path, first.title)
+                self._report.hold(_UNNAMED, path, title)
             self._unnamed.add(path)
             return None
         if path in self._unnamed:

@@ -19,7 +19,7 @@ from heimdall.client.transport.publisher import Sender
 from heimdall.errors import BrokerUnreachable, LocalizationError, LocalizationTimeout, PublishRefused
 from heimdall.inputs.files.alignment import Aligned
 from heimdall.inputs.files.annotations import marked_in
-from heimdall.inputs.files.folders import identity, slug
+from heimdall.inputs.files.folders import identity, session_of, slug
 from heimdall.inputs.files.formats import Source, is_growing
 from heimdall.inputs.files.notes import NotChosen, Reduced, log_notes
 from heimdall.inputs.files.reading import ReadOptions
@@ -292,7 +292,7 @@ class Publishing:
         self._confirmed(Confirmed(source.name, self._session(source), job_id, stretch))
 
     def _session(self, source: Source) -> str:
-        return self._how.options.get("session_id") or slug(source.name)
+        return self._how.options.get("session_id") or session_of(source.name)
 
     def _read(self, source: Source, stretch: Stretch, rate: float) -> Capture:
         how = self._how

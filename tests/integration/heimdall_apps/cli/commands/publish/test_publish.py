@@ -87,6 +87,18 @@ def times(jobs: Iterable[AbstractIncomingMessage]) -> list[str]:
     return [metadata(job)["captures"][0]["core:datetime"] for job in jobs]
 
 
+async def test_each_recordings_name_is_its_own_session(publish: Publish, worker: FakeWorker, drive: Path) -> None:
+    """A name stays as it is in any script. One that is too long is shortened, but stays distinct."""
+    names = ["Задача север", "Задача юг", "Città è Müller", "x" * 140 + "1", "x" * 140 + "2"]
+    files = [drive.copy(drive.with_stem(name)) for name in names]
+    ran = await publish(*files, "--rate", "10k", "--rx", "A=45,7", "--rx", "B=45,8")
+    assert ran.exit_code == 0, ran.output
+    await until(lambda: len(worker.jobs) >= len(names))
+    sessions = {job.headers["session_id"] for job in worker.jobs}
+    assert sessions > set(names[:3])
+    assert [len(session) for session in sessions - set(names)] == [128, 128]
+
+
 async def test_recording_is_split_into_the_requested_time_windows(
     publish: Publish, worker: FakeWorker, drive: Path
 ) -> None:

@@ -1,6 +1,7 @@
 """How long a job may wait for its confirm, and how many jobs are sent again."""
 
 import asyncio
+import itertools
 from types import SimpleNamespace
 
 import pytest
@@ -21,6 +22,8 @@ async def test_wait_goes_on_while_the_unsent_data_shrinks_and_ends_when_it_stand
     """Each reading is a check, and twenty of them take several times the limit."""
     readings = list(range(100_000, 120_000, 1000))
     confirms = Confirms(lambda: readings.pop() if readings else 100_000)
+    ticks = itertools.count(step=LIMIT_S / 4)  # On the real clock, a pause before the first check would end the wait.
+    confirms._loop = SimpleNamespace(time=lambda: next(ticks), call_later=asyncio.get_running_loop().call_later)
     with pytest.raises(TimeoutError):
         await waiting(confirms, asyncio.Event())
     assert not readings

@@ -125,7 +125,6 @@ def _create_output_folder(out: Path | None) -> None:
         out.mkdir(parents=True, exist_ok=True)
         if (report := out / REPORT).is_file() and report.stat().st_size:
             read_report(report)
-            return  # The plots beside a report belong to it.
     except OSError as error:
         raise CaptureError(f"--out {out}: {error.strerror}") from None
     except CaptureError as error:

@@ -117,11 +117,11 @@ async def test_report_of_another_program_is_not_overwritten(evaluate: Evaluate, 
 
 @pytest.mark.usefixtures("worker")
 async def test_picture_of_another_program_is_not_overwritten(evaluate: Evaluate, dataset: Path, tmp_path: Path) -> None:
-    """Earlier plots are replaced, also once their report has been moved away."""
+    """Earlier plots are replaced, also without their report. A report does not vouch for the pictures beside it."""
     out = tmp_path / "out"
     for _ in range(2):
+        (out / "report.json").unlink(missing_ok=True)
         assert (await evaluate(dataset, "--out", out)).exit_code == 0
-        (out / "report.json").unlink()
     (out / "errors.png").write_bytes(b"my own figure")
     ran = await evaluate(dataset, "--out", out)
     assert (ran.exit_code, "would overwrite errors.png, which" in " ".join(ran.output.split())) == (2, True)

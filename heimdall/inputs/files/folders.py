@@ -178,6 +178,7 @@ class WatchedFolder:
         settled_s: how long a file must be unchanged to count as complete.
         is_expected: returns True for subfolders, and files other than recordings, that need not be reported.
         by_file: whether to treat each file of a Digital RF channel as a separate recording.
+        open_file: opens a file. One that it refuses is skipped.
         report: counts the files that are skipped.
     """
 
@@ -189,13 +190,14 @@ class WatchedFolder:
         is_expected: Callable[[Path], bool] = lambda _: False,
         *,
         by_file: bool = False,
+        open_file: Callable[[Path, ReadOptions], list[Source]] = open_sources,
         report: InputReport | None = None,
     ) -> None:
         self._report = report or InputReport()
         self._is_expected, self._by_file = is_expected, by_file
         self._reported_notes: set[str] = set()
         self._folder = folder
-        self._options = options
+        self._options, self._open = options, open_file
         self._settled_s = settled_s
         self._changed: dict[Path, tuple[str, float]] = {}
         self._finished: dict[Path, str] = {}
@@ -254,7 +256,7 @@ class WatchedFolder:
             state = f"{len(files)} {identity(files[-1:])}"
             if not files or self._finished.get(channel) == state:
                 return []
-            captures = [source for source in open_sources(channel, self._options) if isinstance(source, StoredCapture)]
+            captures = [source for source in self._open(channel, self._options) if isinstance(source, StoredCapture)]
             check(captures[0])
         except (CaptureError, OSError) as error:
             self._unreadable(channel, error, time.monotonic())
@@ -280,7 +282,7 @@ class WatchedFolder:
         if (done := self._done.get(file)) and done == _states(done):
             return []
         try:
-            sources = open_sources(file, self._options)
+            sources = self._open(file, self._options)
             for source in sources:
                 check(source)
             files = [path for source in sources for path in source.files]

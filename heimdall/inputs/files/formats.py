@@ -173,13 +173,18 @@ def open_sources(path: Path, options: ReadOptions) -> list[Source]:
     Raises:
         CaptureError: the file cannot be read as IQ; the message says what would be right.
     """
+    sources = open_untested(path, options)
+    refuse_misread([source for source in sources if isinstance(source, StoredCapture)])
+    return sources
+
+
+def open_untested(path: Path, options: ReadOptions) -> list[Source]:
+    """Like `open_sources`, but do not test the samples' datatype. Use this only to learn what a file describes."""
     if str(path) == STDIN:
         raise CaptureError("standard input cannot be used here: write it to a file, or use `heimdall locate -`")
     if not path.is_file():
         raise CaptureError(f"{path}: {missing(path)}")
-    sources = opener(path)(path, options)
-    refuse_misread([source for source in sources if isinstance(source, StoredCapture)])
-    return all_with_options([_with_level_note(source) for source in sources], options)
+    return all_with_options([_with_level_note(source) for source in opener(path)(path, options)], options)
 
 
 def all_with_options[AnySource: Source](sources: Sequence[AnySource], options: ReadOptions) -> list[AnySource]:

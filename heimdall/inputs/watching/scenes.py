@@ -18,7 +18,7 @@ from typing import Final
 from heimdall.errors import CaptureError
 from heimdall.inputs.files.combine import as_one_channel, combined
 from heimdall.inputs.files.folders import SETTLED_S, WatchedFolder, identity
-from heimdall.inputs.files.formats import Source, open_sources
+from heimdall.inputs.files.formats import Source, open_sources, open_untested
 from heimdall.inputs.files.reading import ReadOptions
 from heimdall.inputs.files.recording import StoredCapture
 from heimdall.inputs.job.omissions import InputReport
@@ -74,7 +74,15 @@ class SceneWatcher:
     ) -> None:
         self._report = report or InputReport()
         self._options, self._alone, self._journal = options, as_one_channel(options), journal
-        watch = partial(WatchedFolder, options=self._alone, settled_s=settled_s, by_file=True, report=self._report)
+        # A file with a wrong datatype must join its group, so that the whole group is refused: see `Misread`.
+        watch = partial(
+            WatchedFolder,
+            options=self._alone,
+            settled_s=settled_s,
+            by_file=True,
+            open_file=open_untested,
+            report=self._report,
+        )
         self._paths = folders
         self._folders = [watch(folder, is_expected=self._is_expected) for folder in folders]
         self._tasks = TaskFolders(partial(watch, is_expected=_is_description))
@@ -97,7 +105,7 @@ class SceneWatcher:
         files = []
         for path in sorted({*complete, *(self._unnamed if before != self._receivers else ())}):
             with _skipping(self._report):
-                sources = complete.pop(path, None) or open_sources(path, self._alone)
+                sources = complete.pop(path, None) or open_untested(path, self._alone)
                 if not (captures := _of_one_receiver(sources)):
                     yield open_sources(path, self._options)
                 elif file := self._delivery(path, captures):
@@ -133,7 +141,7 @@ class SceneWatcher:
         named = self._named(path)
         if named is None and not first.receivers:
             if path not in self._unnamed:
-                title = f"{task.name}/{first.title}" if task else first.title
+                title = _within(task, first.title)
                 _warn(
                     f"{title}: not used until its receiver is known: the file name must contain the name of a "
                     f"receiver from --receivers, or from the folder's {TABLE}"
@@ -270,7 +278,11 @@ def _names(files: Iterable[Delivery]) -> str:
 
 
 def _name(file: Delivery) -> str:
-    return file.path.name if file.task is None else f"{file.task.name}/{file.path.name}"
+    return _within(file.task, file.path.name)
+
+
+def _within(task: Path | None, name: str) -> str:
+    return name if task is None else f"{task.name}/{name}"
 
 
 @contextmanager

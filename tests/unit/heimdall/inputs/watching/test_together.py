@@ -303,6 +303,17 @@ def test_arrays_of_16_bit_pairs_are_read_like_claimed_ones(watched):
     assert span.read(Stretch(0, 0, None), RATE).array()[:, -1].tolist() == [0.5 - 0.25j] * 4
 
 
+def test_wrong_datatype_in_one_file_stops_its_whole_task(watched, caplog):
+    """The other three receivers are too weak to show the fault, and would give a wrong fix by themselves."""
+    watched.start(replace(ARRAYS, datatype="ci16_le"))
+    (watched.folder / "task").mkdir()
+    for seed, (name, level) in enumerate(zip(NAMES, (0.4, 0.4, 0.4, 30), strict=True)):
+        samples = np.random.default_rng(seed).normal(0, level, 16_384).round().astype("i1")
+        samples.tofile(watched.folder / f"task/{name}.cs16")
+    assert watched.after() + watched.after(WAIT_S) == []
+    assert f"{NAMES[3]}.cs16: the samples are declared as ci16_le, but they seem to be pairs of 8-bit" in caplog.text
+
+
 def test_subfolder_that_is_not_read_is_reported_once(watched, caplog):
     """Those are hidden and deeper ones, and all of a folder that is watched without grouping."""
     watched.start(ARRAYS)

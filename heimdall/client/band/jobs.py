@@ -24,7 +24,7 @@ from heimdall.errors.message import Message
 from heimdall.inference.parsing.recording import CLIPPED_FRACTION
 from heimdall.inputs.calibration.lapses import calibrated_channels
 from heimdall.inputs.files.load import JOB_BYTES
-from heimdall.inputs.job.capture import Capture, steadied
+from heimdall.inputs.job.capture import Capture, refuse_wrong_datatype, steadied
 from heimdall.inputs.job.iq import sample_bytes
 from heimdall.inputs.job.omissions import InputReport
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
@@ -105,6 +105,7 @@ class EmissionJobs:
 
     def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
         self._report = options.get("report") or InputReport()
+        refuse_wrong_datatype(capture)
         capture, _ = calibrated_channels(capture, self._report)
         self.steadied, self._options = steadied(capture), options
         self.min_snr_db = _WEAKEST_DB if min_snr_db is None else min_snr_db

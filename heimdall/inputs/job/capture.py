@@ -279,10 +279,15 @@ def steadied(capture: Capture) -> Capture:
     return replace(capture, samples=samples, datatype=datatype, channels=None, receivers=receivers)
 
 
-def _to_convert(capture: Capture) -> NDArray[np.complex64]:
-    """Decode samples that are sent in another form. Refuse a wrong datatype now, because no worker can see it then."""
+def refuse_wrong_datatype(capture: Capture) -> None:
+    """Raise CaptureError if bytes evidently have another datatype. Once they are converted, no worker can see that."""
     if isinstance(capture.samples, bytes) and (cause := why_misread(capture.samples, Datatype.parse(capture.datatype))):
         raise CaptureError(cause)
+
+
+def _to_convert(capture: Capture) -> NDArray[np.complex64]:
+    """Decode samples that are sent in another form."""
+    refuse_wrong_datatype(capture)
     return capture.array()
 
 
@@ -319,7 +324,7 @@ def with_time_sigma(capture: Capture, sigma_ns: float | None) -> Capture:
 
 def as_ci16(capture: Capture) -> Capture:
     """Return a copy of the capture that will be sent as 16-bit integers."""
-    samples = capture.array() if isinstance(capture.samples, bytes) else capture.samples
+    samples = _to_convert(capture) if isinstance(capture.samples, bytes) else capture.samples
     return replace(capture, samples=samples, datatype="ci16_le", channels=None)
 
 

@@ -31,19 +31,25 @@ _FEWEST: Final = 1024
 _UNLIKE: Final = 0.4
 """Share of the values that must fall into other bins, for I and Q to count as differently distributed."""
 _MUCH_SMALLER: Final = 0.5
-"""Ratio of the RMS values below which another reading explains values that seemed to fill the whole range."""
+"""Ratio of two RMS values, or two distances, below which another reading explains the values better."""
 _RAIL, _CLIPPED = 0.999, 0.05
 """A signal is clipped if this share of its values lie at full scale. Of uniform values, a thousandth do."""
-_BYTE_RMS: Final = (2.0, 50.0)
-"""RMS of a byte that is a sample by itself. Below, it is a sign or empty; a uniform byte has 74."""
-_LOW_BYTE: Final = 2.0**-8
-"""The largest 16-bit value, in full scales, that needs only its low byte."""
+_BYTE_RMS: Final = (0.8, 50.0)
+"""RMS of a byte that is a sample by itself. A byte that is only a sign has 0.7, and a uniform one has 74."""
+_LOW_BYTE: Final = 127 / 2**15
+"""The largest 16-bit value, in full scales, whose high byte only repeats the sign of its low byte."""
 _MOST: Final = 0.5
 """Share of such values from which samples have 16 bits. With fewer, their low bytes would exceed `_BYTE_RMS`."""
 _ALIKE: Final = 1.5
 """Ratio within which the RMS values of I and Q agree. The few screened samples of a narrow signal can exceed it."""
 _FEWEST_VALUES: Final = 5
 """Different values of a byte that is a sample by itself. Under an offset, weak noise has one or two high bytes."""
+_LOUD_VALUES: Final = 128
+"""Different values of a byte that is a loud sample. A clean periodic tone has fewer, and any distribution."""
+_BYTE_BINS: Final = 32
+"""With fewer bins, the clipped values of a loud signal make up for its thin tails, and it looks uniform."""
+_UNEVEN: Final = 0.1
+"""Share of the bytes that must move for them to be uniform. Chance explains 0.07 among `_FEWEST` of them."""
 
 
 def why_misread(body: bytes | memoryview, datatype: Datatype) -> str | None:
@@ -82,22 +88,23 @@ def _other_byte_order(codes: Codes, datatype: Datatype) -> str | None:
 
 def _wider_type(codes: Codes, datatype: Datatype) -> str | None:
     """If I and Q are the two halves of one wider number, one of them is uniform, and the other is not."""
-    shares = [np.histogram(part, _BINS, (-1, 1))[0] / len(codes) for part in _values(codes, datatype).T]
+    shares = [_shares(part, _BINS, (-1, 1)) for part in _values(codes, datatype).T]
     has_uniform = any(np.abs(each * _BINS - 1).max() < _EVEN for each in shares)
-    if has_uniform and np.abs(shares[0] - shares[1]).sum() / 2 > _UNLIKE:
+    if has_uniform and _distance(shares[0], shares[1]) > _UNLIKE:
         return "they seem to be halves of wider numbers, such as cf32_le"
     return None
 
 
 def _narrower_type(codes: Codes, datatype: Datatype) -> str | None:
     """The low byte of a 16-bit sample is uniform if the high byte is more than a sign, unless it just repeats that."""
+    codes = codes[np.abs(_values(codes, datatype)[:, 0]) < _RAIL]  # Both bytes of an unsigned rail look weak.
+    if datatype.component_bytes != 2 or _variety(codes) < _FEWEST_VALUES:  # noqa: PLR2004
+        return None
     # Many weak receivers beside a strong one have alike bytes too, but then most high bytes are only a sign.
     if (np.abs(_values(codes, datatype)) <= _LOW_BYTE).mean() > _MOST:
         return None
-    if min(len(np.unique(byte)) for byte in codes[:, :2].T) < _FEWEST_VALUES:
-        return None
     is_repeated = (np.abs(codes[:, 0].astype(np.int16) - codes[:, 1]) <= 1).mean() > 1 - _EVEN
-    if datatype.component_bytes == 2 and _are_bytes_alike(codes, _ALIKE) and not is_repeated:  # noqa: PLR2004
+    if not is_repeated and (_are_bytes_alike(codes, _ALIKE) or _are_loud_bytes_alike(codes)):
         return "they seem to be pairs of 8-bit numbers, ci8 or cu8"
     return None
 
@@ -137,6 +144,34 @@ def _are_bytes_alike(codes: Codes, ratio: float) -> bool:
         if _BYTE_RMS[0] < low and high < min(_BYTE_RMS[1], ratio * low):
             return True
     return False
+
+
+def _are_loud_bytes_alike(codes: Codes) -> bool:
+    """Return whether both bytes of the values have one uneven distribution, as I and Q of a loud 8-bit signal do.
+
+    Bytes of all zeros or all ones are left out. In 16-bit samples, they are the signs of weak values, or clipped.
+    """
+    pairs = codes.reshape(-1, 2)
+    pairs = pairs[((pairs > 0) & (pairs < np.iinfo(np.uint8).max)).all(axis=1)]
+    if len(pairs) < _FEWEST or _variety(pairs) < _LOUD_VALUES:
+        return False
+    first, second = (_shares(byte, _BYTE_BINS, (0, 256)) for byte in pairs.T)
+    unevenness = min(_distance(each, 1 / _BYTE_BINS) for each in (first, second))
+    return unevenness > _UNEVEN and _distance(first, second) < _MUCH_SMALLER * unevenness
+
+
+def _variety(codes: Codes) -> int:
+    """Return how many different values the first and the second byte have at least."""
+    return min(len(np.unique(byte)) for byte in codes[:, :2].T)
+
+
+def _shares(values: NDArray[np.float32 | np.uint8], bins: int, limits: tuple[float, float]) -> NDArray[np.float64]:
+    return np.histogram(values, bins, limits)[0] / len(values)
+
+
+def _distance(shares: NDArray[np.float64], others: NDArray[np.float64] | float) -> float:
+    """Return the total variation distance: the share of the values that would have to move into other bins."""
+    return float(np.abs(shares - others).sum() / 2)
 
 
 def _values(codes: Codes, datatype: Datatype, *, swapped: bool = False) -> NDArray[np.float32]:

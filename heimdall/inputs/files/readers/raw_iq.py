@@ -8,6 +8,7 @@ from typing import Final
 
 from heimdall.errors import CaptureError, option
 from heimdall.errors.message import Message, joined
+from heimdall.inputs.files.misread import refuse_misread
 from heimdall.inputs.files.readers.hints import Hints, hints_of
 from heimdall.inputs.files.readers.integers import raised, unused_bits
 from heimdall.inputs.files.readers.magic import refuse_container
@@ -56,7 +57,9 @@ def open_raw(path: Path, options: ReadOptions) -> StoredCapture:
 def open_stdin(options: ReadOptions) -> StoredCapture:
     """Read all raw IQ from standard input. Errors are the same as for `open_raw`."""
     title = "standard input"
-    return _recording(title, (), Spool().append(pieces_of(sys.stdin.buffer), title), options, Hints(""))
+    recording = _recording(title, (), Spool().append(pieces_of(sys.stdin.buffer), title), options, Hints(""))
+    refuse_misread([recording])
+    return recording
 
 
 def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOptions, hints: Hints) -> StoredCapture:

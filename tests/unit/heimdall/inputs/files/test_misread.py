@@ -1,12 +1,16 @@
 """Tests that a wrong datatype is refused before the client converts the samples, which would hide it."""
 
+import io
 import json
+import sys
 from dataclasses import replace
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 from heimdall import Capture, CaptureError, ReadOptions, load, load_together, receiver
+from heimdall.client.band.jobs import EmissionJobs
 from tests.support.checkout import ROOT
 from tests.support.real_data import real_data
 
@@ -16,8 +20,9 @@ READING = ReadOptions(sample_rate=48_000, capture_time="2026-01-01T00:00:00Z", r
 
 
 def noise(level, offset, dtype, seed=0):
-    """Return the bytes of Gaussian IQ noise."""
-    return np.random.default_rng(seed).normal(offset, level, (8192, 2)).round().astype(dtype).tobytes()
+    """Return the bytes of Gaussian IQ noise, clipped at full scale."""
+    values, limits = np.random.default_rng(seed).normal(offset, level, (8192, 2)), np.iinfo(dtype)
+    return values.round().clip(limits.min, limits.max).astype(dtype).tobytes()
 
 
 def write(folder, bodies):
@@ -32,7 +37,11 @@ def write(folder, bodies):
     ("stored", "true", "stated", "cause"),
     [
         ((20, 127.5, "u1"), "cu8", "ci16_le", "pairs of 8-bit numbers"),
+        ((1, 0, "i1"), "ci8", "ci16_le", "pairs of 8-bit numbers"),
         ((4, 0, "i1"), "ci8", "ci16_le", "pairs of 8-bit numbers"),
+        ((60, 0, "i1"), "ci8", "ci16_le", "pairs of 8-bit numbers"),
+        ((80, 0, "i1"), "ci8", "ci16_le", "pairs of 8-bit numbers"),
+        ((60, 127.5, "u1"), "cu8", "cu16_le", "pairs of 8-bit numbers"),
         ((10, 127.5, "u1"), "cu8", "ci8", "unsigned"),
         ((500, 0, ">i2"), "ci16_be", "ci16_le", "other byte order"),
     ],
@@ -54,7 +63,7 @@ def test_files_of_floats_are_refused_as_integers(tmp_path):
 
 def test_file_that_shows_the_fault_is_not_just_left_out(tmp_path):
     """The other receivers are too weak to show it, and would give a wrong fix by themselves."""
-    files = write(tmp_path, [noise(level, 0, "i1") for level in (1, 1, 30, 1)])
+    files = write(tmp_path, [noise(level, 0, "i1") for level in (0.4, 0.4, 30, 0.4)])
     with pytest.raises(CaptureError, match=r"^dam\.iq: .*8-bit"):
         load_together(files, replace(READING, datatype="ci16_le"))
 
@@ -67,6 +76,21 @@ def test_quiet_receiver_with_an_offset_is_accepted(tmp_path, stored, datatype):
     """Its high bytes are as large as its low bytes, as I and Q of 8-bit samples are. But they hardly vary."""
     files = write(tmp_path, [noise(*stored, seed) for seed in range(4)])
     assert load_together(files, replace(READING, datatype=datatype)).capture.num_channels == 4
+
+
+@pytest.mark.parametrize("level", [12_000, 16_000, 25_000, 60_000])
+@pytest.mark.parametrize(("offset", "dtype", "datatype"), [(0, "<i2", "ci16_le"), (2**15, "<u2", "cu16_le")])
+def test_overdriven_receiver_is_accepted(tmp_path, level, offset, dtype, datatype):
+    """Both bytes of a clipped unsigned value are all zeros or all ones, like two weak 8-bit values."""
+    files = write(tmp_path, [noise(level, offset, dtype, seed) for seed in range(4)])
+    assert load_together(files, replace(READING, datatype=datatype)).capture.num_channels == 4
+
+
+def test_standard_input_is_refused_like_a_file(monkeypatch):
+    """A long input would be filtered to fit into a job."""
+    monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=io.BytesIO(noise(20, 0, "i1"))))
+    with pytest.raises(CaptureError, match=r"^standard input: .*8-bit"):
+        load("-", replace(READING, datatype="ci16_le"))
 
 
 def test_interleaved_recording_of_a_narrow_signal_is_refused(tmp_path):
@@ -85,6 +109,14 @@ def test_bytes_in_memory_are_refused_before_resampling():
     assert capture.resampled(24_000).num_channels == 4
     with pytest.raises(CaptureError, match="8-bit"):
         replace(capture, datatype="ci16_le").resampled(24_000)
+
+
+def test_bytes_in_memory_are_refused_before_a_band_search():
+    """The jobs of a search hold filtered samples."""
+    capture = Capture(samples=noise(20, 0, "i1"), datatype="ci8", channels=4, sample_rate=48_000, receivers=RECEIVERS)
+    assert EmissionJobs(capture, {}).steadied == capture
+    with pytest.raises(CaptureError, match="8-bit"):
+        EmissionJobs(replace(capture, datatype="ci16_le"), {})
 
 
 def test_real_8_bit_recording_is_refused_only_as_16_bit():

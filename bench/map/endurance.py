@@ -123,14 +123,20 @@ def endure(driver: webdriver.Chrome, amqp_url: str, seconds: float, log: Path) -
     with running_map(amqp_url, log, "--port", 0, "--keep", KEEP, "--forget", max(1.0, session_s)) as live_map:
         driver.get(live_map.link)
         until(lambda: results_shown(driver) is not None, LAST_ARRIVE_S)
-        for _ in range(ROUNDS):
-            asyncio.run(
-                _publish(amqp_url, captures, range(figures.published, figures.published + per_round), session_s)
-            )
-            figures.published += per_round
+
+        def show(numbers: range) -> None:
+            asyncio.run(_publish(amqp_url, captures, numbers, session_s))
+            figures.published += len(numbers)
             until(lambda: (results_shown(driver) or 0) >= figures.published, LAST_ARRIVE_S)
+
+        for first in range(0, ROUNDS * per_round, per_round):
+            show(range(first, first + per_round))
             screenshot(driver, OUT / "endurance.png")
-            page = _memory_when_empty(driver, session_s + LAST_ARRIVE_S)
+            _wait_until_empty(driver, session_s)
+            # The browser holds on to the table that was removed last. A lone fix gives that table a fixed size.
+            show(range(1))
+            _wait_until_empty(driver, session_s)
+            page = _settled_memory(driver)
             figures.samples.append(Sample(psutil.Process(live_map.process.pid).memory_info().rss, **page))
         figures.results = results_shown(driver) or 0
     return figures
@@ -173,9 +179,13 @@ async def _publish(url: str, captures: Sequence[Capture], numbers: range, sessio
             await client.publish(capture, session_id=session)
 
 
-def _memory_when_empty(driver: webdriver.Chrome, timeout_s: float) -> dict[str, float]:
-    """Wait until the page shows nothing and has stopped shrinking, and return its memory use."""
-    until(lambda: not any(counts(driver).values()), timeout_s)
+def _wait_until_empty(driver: webdriver.Chrome, session_s: float) -> None:
+    if not until(lambda: not any(counts(driver).values()), session_s + LAST_ARRIVE_S):
+        raise TimeoutError(f"the map has not forgotten its fixes: {counts(driver)}")
+
+
+def _settled_memory(driver: webdriver.Chrome) -> dict[str, float]:
+    """Wait until the page has stopped shrinking, and return its memory use."""
     latest = memory(driver)
     while True:
         time.sleep(SETTLE_S)

@@ -23,7 +23,7 @@ from selenium import webdriver
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
-from bench.map.endurance import endure
+from bench.map.endurance import ROUNDS, endure
 from bench.map.load import fill
 from examples.map.browser import counts, emulate, screenshot, until
 from examples.map.demo import RunningMap, running_map
@@ -498,7 +498,7 @@ def test_memory_use_stays_bounded_under_continuous_results(
     The test sends ten results per second from changing sessions, and checks that every result is shown.
     """
     figures = endure(driver, shared_station.amqp_url, 15.0, tmp_path / "map.log")
-    assert figures.results == figures.published == 150
+    assert figures.results == figures.published == 150 + ROUNDS
     nodes, nodes_last = figures.nodes
     assert nodes_last < 1.25 * nodes, figures.line()
     assert figures.rss_growth < 0.1, figures.line()

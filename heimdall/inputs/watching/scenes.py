@@ -19,6 +19,7 @@ from heimdall.errors import CaptureError
 from heimdall.inputs.files.combine import as_one_channel, combined
 from heimdall.inputs.files.folders import SETTLED_S, WatchedFolder, identity
 from heimdall.inputs.files.formats import Source, open_sources, open_untested
+from heimdall.inputs.files.misread import Misread
 from heimdall.inputs.files.reading import ReadOptions
 from heimdall.inputs.files.recording import StoredCapture
 from heimdall.inputs.job.omissions import InputReport
@@ -218,10 +219,7 @@ class SceneWatcher:
         """
         by_id: dict[Hashable, tuple[Receiver, ...]] = {receiver.id: (receiver,) for receiver in self._receivers}
         opened = [
-            [
-                replace(capture, receivers=by_id.get(file.receiver, capture.receivers))
-                for capture in _of_one_receiver(open_sources(file.path, self._alone))
-            ]
+            [replace(capture, receivers=by_id.get(file.receiver, capture.receivers)) for capture in self._open(file)]
             for file in sorted(files, key=lambda delivery: delivery.path)
         ]
         if not all(captures and captures[0].receivers for captures in opened):
@@ -241,6 +239,12 @@ class SceneWatcher:
             for file in files:
                 self._journal.add(_key(file), number)
         return scene
+
+    def _open(self, file: Delivery) -> list[StoredCapture]:
+        try:
+            return _of_one_receiver(open_sources(file.path, self._alone))
+        except Misread as error:  # It begins with the file's name.
+            raise Misread(_within(file.task, str(error))) from None
 
 
 def _of_one_receiver(sources: Sequence[Source]) -> list[StoredCapture]:

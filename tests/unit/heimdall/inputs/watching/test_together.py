@@ -311,7 +311,7 @@ def test_wrong_datatype_in_one_file_stops_its_whole_task(watched, caplog):
         samples = np.random.default_rng(seed).normal(0, level, 16_384).round().astype("i1")
         samples.tofile(watched.folder / f"task/{name}.cs16")
     assert watched.after() + watched.after(WAIT_S) == []
-    assert f"{NAMES[3]}.cs16: the samples are declared as ci16_le, but they seem to be pairs of 8-bit" in caplog.text
+    assert f"task/{NAMES[3]}.cs16: the samples are declared as ci16_le, but they seem to be pairs" in caplog.text
 
 
 def test_subfolder_that_is_not_read_is_reported_once(watched, caplog):

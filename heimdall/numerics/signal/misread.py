@@ -15,6 +15,8 @@ from heimdall.wire.sigmf import Datatype
 
 Codes = NDArray[np.uint8]
 """The bytes of some samples, of the shape (samples, bytes of one I/Q pair)."""
+Halves = NDArray[np.uint8 | np.uint16]
+"""The two halves of some values, of the shape (values, 2)."""
 
 _GLANCE: Final = 64
 """Samples that are screened in every job."""
@@ -24,32 +26,34 @@ _UNIFORM_RMS: Final = 1 / math.sqrt(3)
 _LOUD: Final = 0.6 * _UNIFORM_RMS
 """RMS, in full scales, from which values may be uniform. 64 uniform values fall below it once in 10⁸ jobs."""
 _BINS: Final = 8
-_EVEN: Final = 0.3
-"""How far the count in each of the bins may be from the mean, for values to count as uniform."""
+_FILLED: Final = 0.4
+"""Values fill the range if each bin has this share of the mean count. Noise does so only once it clips."""
+_MINORITY: Final = 0.3
+"""Share of the values below which they count as exceptions."""
 _FEWEST: Final = 1024
-"""Samples that a test needs. With these, `_EVEN` is more than three standard errors."""
+"""Samples that a test needs. With these, the count in a bin varies by less than a tenth."""
 _UNLIKE: Final = 0.4
 """Share of the values that must fall into other bins, for I and Q to count as differently distributed."""
 _MUCH_SMALLER: Final = 0.5
 """Ratio of two RMS values, or two distances, below which another reading explains the values better."""
-_RAIL, _CLIPPED = 0.999, 0.05
-"""A signal is clipped if this share of its values lie at full scale. Of uniform values, a thousandth do."""
-_BYTE_RMS: Final = (0.8, 50.0)
-"""RMS of a byte that is a sample by itself. A byte that is only a sign has 0.7, and a uniform one has 74."""
-_LOW_BYTE: Final = 127 / 2**15
-"""The largest 16-bit value, in full scales, whose high byte only repeats the sign of its low byte."""
+_RAIL, _CLIPPED = 0.001, 0.05
+"""Distance from the extremes, in full scales, and the share of the values within it from which a signal is clipped."""
+_WEAKEST: Final = 0.8
+"""RMS, in counts, from which half of a value may be a sample by itself. A half that is only a sign has 0.7."""
+_LOUDEST: Final = 0.39
+"""RMS, in its own full scales, up to which such a half is clearly not uniform."""
 _MOST: Final = 0.5
-"""Share of such values from which samples have 16 bits. With fewer, their low bytes would exceed `_BYTE_RMS`."""
+"""Share of values that need no high half, from which the width is right. With fewer, low halves exceed `_LOUDEST`."""
 _ALIKE: Final = 1.5
 """Ratio within which the RMS values of I and Q agree. The few screened samples of a narrow signal can exceed it."""
 _FEWEST_VALUES: Final = 5
-"""Different values of a byte that is a sample by itself. Under an offset, weak noise has one or two high bytes."""
+"""Different values of a half that is a sample by itself. Under an offset, weak noise has one or two high halves."""
 _LOUD_VALUES: Final = 128
-"""Different values of a byte that is a loud sample. A clean periodic tone has fewer, and any distribution."""
-_BYTE_BINS: Final = 32
+"""Different values of a half that is a loud sample. A clean periodic tone has fewer, and any distribution."""
+_FINE_BINS: Final = 32
 """With fewer bins, the clipped values of a loud signal make up for its thin tails, and it looks uniform."""
 _UNEVEN: Final = 0.1
-"""Share of the bytes that must move for them to be uniform. Chance explains 0.07 among `_FEWEST` of them."""
+"""Share of the halves that must move for them to be uniform. Chance explains 0.07 among `_FEWEST` of them."""
 
 
 def why_misread(body: bytes | memoryview, datatype: Datatype) -> str | None:
@@ -71,7 +75,7 @@ def _middle(codes: Codes, count: int) -> Codes:
 
 
 def _is_suspicious(codes: Codes, datatype: Datatype) -> bool:
-    if datatype.component_bytes == 2 and _are_bytes_alike(codes, math.inf):  # noqa: PLR2004 - a pair of bytes
+    if _is_sign_of_i(codes) if datatype.component_bytes == 1 else _are_alike(_halves(codes, datatype), math.inf):
         return True
     return _rms(_values(codes, datatype)[:, 0]) > _LOUD
 
@@ -79,45 +83,49 @@ def _is_suspicious(codes: Codes, datatype: Datatype) -> bool:
 def _other_byte_order(codes: Codes, datatype: Datatype) -> str | None:
     """Swapped bytes spread a signal over the whole range. Only a signed one comes back small with both signs."""
     declared, swapped = _values(codes, datatype), _values(codes, datatype, swapped=True)
-    if (np.abs(declared) > _RAIL).mean() > _CLIPPED:  # The two rails are small numbers in the other order.
+    if _is_at_rail(declared).mean() > _CLIPPED:  # The two rails may be small numbers in the other order.
         return None
-    if _rms(declared) > _LOUD and _rms(swapped) < _MUCH_SMALLER * _rms(declared) and _has_both_signs(swapped):
+    if declared.std() > _LOUD and _rms(swapped) < _MUCH_SMALLER * _rms(declared) and _has_both_signs(swapped):
         return "they have the other byte order"
     return None
 
 
 def _wider_type(codes: Codes, datatype: Datatype) -> str | None:
-    """If I and Q are the two halves of one wider number, one of them is uniform, and the other is not."""
+    """If I and Q are the halves of one wider number, only one of them fills the range, or Q is the sign of I."""
+    is_8_bit = datatype.component_bytes == 1
     shares = [_shares(part, _BINS, (-1, 1)) for part in _values(codes, datatype).T]
-    has_uniform = any(np.abs(each * _BINS - 1).max() < _EVEN for each in shares)
-    if has_uniform and _distance(shares[0], shares[1]) > _UNLIKE:
-        return "they seem to be halves of wider numbers, such as cf32_le"
+    fills_the_range = any(each.min() * _BINS > _FILLED for each in shares)
+    if (fills_the_range and _distance(shares[0], shares[1]) > _UNLIKE) or (is_8_bit and _is_sign_of_i(codes)):
+        return f"they seem to be halves of wider numbers, such as {'ci16_le' if is_8_bit else 'cf32_le'}"
     return None
 
 
 def _narrower_type(codes: Codes, datatype: Datatype) -> str | None:
-    """The low byte of a 16-bit sample is uniform if the high byte is more than a sign, unless it just repeats that."""
-    codes = codes[np.abs(_values(codes, datatype)[:, 0]) < _RAIL]  # Both bytes of an unsigned rail look weak.
-    if datatype.component_bytes != 2 or _variety(codes) < _FEWEST_VALUES:  # noqa: PLR2004
+    """The low half of a value is uniform if the high half is more than a sign, unless it just repeats that."""
+    if datatype.component_bytes == 1:
         return None
-    # Many weak receivers beside a strong one have alike bytes too, but then most high bytes are only a sign.
-    if (np.abs(_values(codes, datatype)) <= _LOW_BYTE).mean() > _MOST:
+    codes = codes[~_is_at_rail(_values(codes, datatype)[:, 0])]  # Both halves of a rail may look weak.
+    halves, bits = _halves(codes, datatype), 4 * datatype.component_bytes
+    if _variety(halves) < _FEWEST_VALUES:
         return None
-    is_repeated = (np.abs(codes[:, 0].astype(np.int16) - codes[:, 1]) <= 1).mean() > 1 - _EVEN
-    if not is_repeated and (_are_bytes_alike(codes, _ALIKE) or _are_loud_bytes_alike(codes)):
-        return "they seem to be pairs of 8-bit numbers, ci8 or cu8"
+    # Many weak receivers beside a strong one have alike halves too, but then most high halves are only a sign.
+    if (np.abs(_values(codes, datatype)) < 2.0**-bits).mean() > _MOST:
+        return None
+    is_repeated = (np.abs(halves[:, 0].astype(np.int32) - halves[:, 1]) <= 1).mean() > 1 - _MINORITY
+    if not is_repeated and (_are_alike(halves, _ALIKE) or _are_loud_and_alike(halves)):
+        return f"they seem to be pairs of {bits}-bit numbers, {'ci8 or cu8' if bits == 8 else 'such as ci16_le'}"  # noqa: PLR2004
     return None
 
 
 def _other_sign(codes: Codes, datatype: Datatype) -> str | None:
     """With the wrong signedness, weak values lie at both ends of the range, and thin out towards its middle."""
     declared = _values(codes, datatype)
-    if (np.abs(declared) == np.abs(declared).max()).mean() > _EVEN:  # A clipped signal is at both ends too.
+    if (np.abs(declared) == np.abs(declared).max()).mean() > _MINORITY:  # A clipped signal is at both ends too.
         return None
     if not _has_both_signs(declared):  # Fewer bits than declared lie at one end.
         return None
     # A constant envelope near full scale crowds both ends as well, but never in I and Q at once.
-    if (np.abs(declared).min(axis=1) > 1 - _EVEN).mean() > 1 - _EVEN and np.hypot(*declared.T).mean() > 1.1:  # noqa: PLR2004
+    if (np.abs(declared).min(axis=1) > 1 - _MINORITY).mean() > 1 - _MINORITY and np.hypot(*declared.T).mean() > 1.1:  # noqa: PLR2004
         return f"they seem to be {'signed' if datatype.kind == 'u' else 'unsigned'}"
     return None
 
@@ -130,42 +138,61 @@ _TESTS: Final[tuple[Callable[[Codes, Datatype], str | None], ...]] = (
 )
 
 
-def _has_both_signs(values: NDArray[np.float32]) -> bool:
-    return bool(_EVEN < (values < 0).mean() < 1 - _EVEN)
+def _has_both_signs(values: NDArray[np.float32 | np.int8]) -> bool:
+    return bool(_MINORITY < (values < 0).mean() < 1 - _MINORITY)
 
 
-def _are_bytes_alike(codes: Codes, ratio: float) -> bool:
-    """Return whether the first two bytes of the samples vary like I and Q of an 8-bit signal, signed or not."""
-    pairs = codes[:, :2].view(np.int8).astype(np.float32)
+def _is_at_rail(values: NDArray[np.float32]) -> NDArray[np.bool_]:
+    """Return which values are the largest or smallest. A receiver may clip below full scale."""
+    return np.asarray((values > values.max() - _RAIL) | (values < values.min() + _RAIL))
+
+
+def _is_sign_of_i(codes: Codes) -> bool:
+    """Return whether 8-bit Q only repeats the sign of I, as the high byte of a weak 16-bit value does."""
+    i, q = codes.view(np.int8).T
+    is_sign = np.count_nonzero(q == i >> 7) > (1 - _MINORITY) * len(codes)
+    return bool(is_sign and _has_both_signs(i) and i.std() > _WEAKEST)
+
+
+def _halves(codes: Codes, datatype: Datatype) -> Halves:
+    """Split each I and each Q into two unsigned numbers of half the width."""
+    order = np.dtype(datatype.numpy_name).byteorder
+    return codes.view(f"{order}u{datatype.component_bytes // 2}").reshape(-1, 2)
+
+
+def _are_alike(halves: Halves, ratio: float) -> bool:
+    """Return whether the halves vary like I and Q of a signal that is not loud, signed or unsigned."""
+    full_scale = 1 << (8 * halves.itemsize - 1)
+    pairs = halves.view(halves.dtype.str.replace("u", "i")).astype(np.float32)
     signed = np.einsum("ij,ij->j", pairs, pairs).tolist()
-    pairs = np.abs(pairs) - 128
+    pairs = np.abs(pairs) - np.float32(full_scale)
     for squares in (signed, np.einsum("ij,ij->j", pairs, pairs).tolist()):
-        low, high = sorted(math.sqrt(total / len(codes)) for total in squares)
-        if _BYTE_RMS[0] < low and high < min(_BYTE_RMS[1], ratio * low):
+        low, high = sorted(math.sqrt(total / len(halves)) for total in squares)
+        if low > _WEAKEST and high < min(_LOUDEST * full_scale, ratio * low):
             return True
     return False
 
 
-def _are_loud_bytes_alike(codes: Codes) -> bool:
-    """Return whether both bytes of the values have one uneven distribution, as I and Q of a loud 8-bit signal do.
+def _are_loud_and_alike(halves: Halves) -> bool:
+    """Return whether the halves have one uneven distribution, as I and Q of a loud signal do.
 
-    Bytes of all zeros or all ones are left out. In 16-bit samples, they are the signs of weak values, or clipped.
+    Halves of all zeros or all ones are left out. In wider samples, they are the signs of weak values, or clipped.
     """
-    pairs = codes.reshape(-1, 2)
-    pairs = pairs[((pairs > 0) & (pairs < np.iinfo(np.uint8).max)).all(axis=1)]
-    if len(pairs) < _FEWEST or _variety(pairs) < _LOUD_VALUES:
+    largest = np.iinfo(halves.dtype).max
+    halves = halves[((halves > 0) & (halves < largest)).all(axis=1)]
+    if len(halves) < _FEWEST or _variety(halves) < _LOUD_VALUES:
         return False
-    first, second = (_shares(byte, _BYTE_BINS, (0, 256)) for byte in pairs.T)
-    unevenness = min(_distance(each, 1 / _BYTE_BINS) for each in (first, second))
+    first, second = (_shares(half, _FINE_BINS, (0, largest + 1)) for half in halves.T)
+    unevenness = min(_distance(each, 1 / _FINE_BINS) for each in (first, second))
     return unevenness > _UNEVEN and _distance(first, second) < _MUCH_SMALLER * unevenness
 
 
-def _variety(codes: Codes) -> int:
-    """Return how many different values the first and the second byte have at least."""
-    return min(len(np.unique(byte)) for byte in codes[:, :2].T)
+def _variety(halves: Halves) -> int:
+    """Return how many different values each of the two halves has at least."""
+    return min(len(np.unique(half)) for half in halves.T)
 
 
-def _shares(values: NDArray[np.float32 | np.uint8], bins: int, limits: tuple[float, float]) -> NDArray[np.float64]:
+def _shares(values: NDArray[np.float32] | Halves, bins: int, limits: tuple[float, float]) -> NDArray[np.float64]:
     return np.histogram(values, bins, limits)[0] / len(values)
 
 

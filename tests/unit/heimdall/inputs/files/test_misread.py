@@ -42,6 +42,9 @@ def write(folder, bodies):
         ((60, 0, "i1"), "ci8", "ci16_le", "pairs of 8-bit numbers"),
         ((80, 0, "i1"), "ci8", "ci16_le", "pairs of 8-bit numbers"),
         ((60, 127.5, "u1"), "cu8", "cu16_le", "pairs of 8-bit numbers"),
+        ((20, 0, "<i2"), "ci16_le", "ci8", "halves of wider numbers, such as ci16_le"),
+        ((3000, 0, "<i2"), "ci16_le", "ci32_le", "pairs of 16-bit numbers"),
+        ((15_000, 0, "<i2"), "ci16_le", "ci32_le", "pairs of 16-bit numbers"),
         ((10, 127.5, "u1"), "cu8", "ci8", "unsigned"),
         ((500, 0, ">i2"), "ci16_be", "ci16_le", "other byte order"),
     ],
@@ -61,6 +64,14 @@ def test_files_of_floats_are_refused_as_integers(tmp_path):
         load_together(write(tmp_path, map(bytes, floats)), replace(READING, datatype="ci16_le"))
 
 
+def test_constant_envelope_is_refused_as_8_bit(tmp_path):
+    """Its low bytes fill their range, but far from evenly."""
+    phases = np.random.default_rng(0).uniform(0, 2 * np.pi, (4, 8192, 1))
+    carriers = (400 * np.cos(phases - [0, np.pi / 2])).round().astype("<i2")
+    with pytest.raises(CaptureError, match=r"^roof\.iq: .*ci16_le"):
+        load_together(write(tmp_path, map(bytes, carriers)), replace(READING, datatype="ci8"))
+
+
 def test_file_that_shows_the_fault_is_not_just_left_out(tmp_path):
     """The other receivers are too weak to show it, and would give a wrong fix by themselves."""
     files = write(tmp_path, [noise(level, 0, "i1") for level in (0.4, 0.4, 30, 0.4)])
@@ -70,7 +81,12 @@ def test_file_that_shows_the_fault_is_not_just_left_out(tmp_path):
 
 @pytest.mark.parametrize(
     ("stored", "datatype"),
-    [((3, 768, "<i2"), "ci16_le"), ((8, 2048, "<u2"), "cu16_le"), ((3, 0, "<i2"), "ci16_le")],
+    [
+        ((3, 768, "<i2"), "ci16_le"),
+        ((8, 2048, "<u2"), "cu16_le"),
+        ((3, 0, "<i2"), "ci16_le"),
+        ((20, 128, "<u2"), "cu16_le"),
+    ],
 )
 def test_quiet_receiver_with_an_offset_is_accepted(tmp_path, stored, datatype):
     """Its high bytes are as large as its low bytes, as I and Q of 8-bit samples are. But they hardly vary."""
@@ -78,11 +94,13 @@ def test_quiet_receiver_with_an_offset_is_accepted(tmp_path, stored, datatype):
     assert load_together(files, replace(READING, datatype=datatype)).capture.num_channels == 4
 
 
-@pytest.mark.parametrize("level", [12_000, 16_000, 25_000, 60_000])
+@pytest.mark.parametrize("level", [12_000, 16_000, 25_000, 60_000, 150_000])
+@pytest.mark.parametrize("rail", [32_767, 32_000, 30_000])
 @pytest.mark.parametrize(("offset", "dtype", "datatype"), [(0, "<i2", "ci16_le"), (2**15, "<u2", "cu16_le")])
-def test_overdriven_receiver_is_accepted(tmp_path, level, offset, dtype, datatype):
-    """Both bytes of a clipped unsigned value are all zeros or all ones, like two weak 8-bit values."""
-    files = write(tmp_path, [noise(level, offset, dtype, seed) for seed in range(4)])
+def test_overdriven_receiver_is_accepted(tmp_path, level, rail, offset, dtype, datatype):
+    """The two bytes of a clipped value may look like two weak 8-bit values, or a weak value in the other order."""
+    values = np.random.default_rng(0).normal(0, level, (4, 8192, 2)).round().clip(-rail, rail)
+    files = write(tmp_path, map(bytes, (values + offset).astype(dtype)))
     assert load_together(files, replace(READING, datatype=datatype)).capture.num_channels == 4
 
 

@@ -48,6 +48,8 @@ _ALIKE: Final = 1.5
 """Ratio within which the RMS values of I and Q agree. The few screened samples of a narrow signal can exceed it."""
 _FEWEST_VALUES: Final = 5
 """Different values of a half that is a sample by itself. Under an offset, weak noise has one or two high halves."""
+_RECURRING: Final = 0.1
+"""Ratio of different values to all values, below which they recur. A generator's tone repeats a short period."""
 _LOUD_VALUES: Final = 128
 """Different values of a half that is a loud sample. A clean periodic tone has fewer, and any distribution."""
 _FINE_BINS: Final = 32
@@ -106,7 +108,7 @@ def _narrower_type(codes: Codes, datatype: Datatype) -> str | None:
         return None
     codes = codes[~_is_at_rail(_values(codes, datatype)[:, 0])]  # Both halves of a rail may look weak.
     halves, bits = _halves(codes, datatype), 4 * datatype.component_bytes
-    if _variety(halves) < _FEWEST_VALUES:
+    if _variety(halves) < _FEWEST_VALUES or _is_clean_tone(halves):
         return None
     # Many weak receivers beside a strong one have alike halves too, but then most high halves are only a sign.
     if (np.abs(_values(codes, datatype)) < 2.0**-bits).mean() > _MOST:
@@ -185,6 +187,12 @@ def _are_loud_and_alike(halves: Halves) -> bool:
     first, second = (_shares(half, _FINE_BINS, (0, largest + 1)) for half in halves.T)
     unevenness = min(_distance(each, 1 / _FINE_BINS) for each in (first, second))
     return unevenness > _UNEVEN and _distance(first, second) < _MUCH_SMALLER * unevenness
+
+
+def _is_clean_tone(halves: Halves) -> bool:
+    """Return whether a few values keep recurring, in which one half determines the other. I and Q vary separately."""
+    values = len(np.unique(halves.view(f"u{2 * halves.itemsize}")))
+    return values < min(_RECURRING * len(halves), 2 * _variety(halves))
 
 
 def _variety(halves: Halves) -> int:

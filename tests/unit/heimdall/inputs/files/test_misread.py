@@ -104,6 +104,16 @@ def test_overdriven_receiver_is_accepted(tmp_path, level, rail, offset, dtype, d
     assert load_together(files, replace(READING, datatype=datatype)).capture.num_channels == 4
 
 
+@pytest.mark.parametrize("period", [8, 12, 16, 48])
+@pytest.mark.parametrize(("dtype", "datatype"), [("<i2", "ci16_le"), ("<i4", "ci32_le")])
+def test_tones_of_a_generator_are_accepted(tmp_path, period, dtype, datatype):
+    """Their few values have no even distribution, at any level."""
+    wave = np.cos(2 * np.pi * np.arange(8192)[:, None] / period - [0, np.pi / 2])
+    for level in np.linspace(0.02, 1, 50) * np.iinfo(dtype).max:
+        (level * wave).round().astype(dtype).tofile(file := tmp_path / "tone.iq")
+        assert load(file, ReadOptions(sample_rate=48_000, datatype=datatype)).capture.length == len(wave)
+
+
 def test_standard_input_is_refused_like_a_file(monkeypatch):
     """A long input would be filtered to fit into a job."""
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=io.BytesIO(noise(20, 0, "i1"))))

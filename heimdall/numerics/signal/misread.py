@@ -28,6 +28,8 @@ _LOUD: Final = 0.6 * _UNIFORM_RMS
 _BINS: Final = 8
 _FILLED: Final = 0.4
 """Values fill the range if each bin has this share of the mean count. Noise does so only once it clips."""
+_UNIFORM: Final = 0.3
+"""How far the count in each of the bins may be from the mean, for values to count as uniform."""
 _MINORITY: Final = 0.3
 """Share of the values below which they count as exceptions."""
 _FEWEST: Final = 1024
@@ -95,8 +97,14 @@ def _other_byte_order(codes: Codes, datatype: Datatype) -> str | None:
 def _wider_type(codes: Codes, datatype: Datatype) -> str | None:
     """If I and Q are the halves of one wider number, only one of them fills the range, or Q is the sign of I."""
     is_8_bit = datatype.component_bytes == 1
-    shares = [_shares(part, _BINS, (-1, 1)) for part in _values(codes, datatype).T]
-    fills_the_range = any(each.min() * _BINS > _FILLED for each in shares)
+    values = _values(codes, datatype)
+    if not np.ptp(values, axis=0).all():  # A real-valued signal that is stored as IQ.
+        return None
+    shares = [_shares(part, _BINS, (-1, 1)) for part in values.T]
+    if is_8_bit:  # The low byte of a constant envelope is far from uniform.
+        fills_the_range = any(each.min() * _BINS > _FILLED for each in shares)
+    else:
+        fills_the_range = any(np.abs(each * _BINS - 1).max() < _UNIFORM for each in shares)
     if (fills_the_range and _distance(shares[0], shares[1]) > _UNLIKE) or (is_8_bit and _is_sign_of_i(codes)):
         return f"they seem to be halves of wider numbers, such as {'ci16_le' if is_8_bit else 'cf32_le'}"
     return None

@@ -114,6 +114,17 @@ def test_tones_of_a_generator_are_accepted(tmp_path, period, dtype, datatype):
         assert load(file, ReadOptions(sample_rate=48_000, datatype=datatype)).capture.length == len(wave)
 
 
+@pytest.mark.parametrize(
+    ("dtype", "datatype", "q_level"), [("i1", "ci8", 0), ("<i2", "ci16_le", 0), ("<i2", "ci16_le", 500)]
+)
+def test_loud_real_valued_signal_is_accepted(tmp_path, dtype, datatype, q_level):
+    """Only I fills the range, as the low half of a wider number would."""
+    i = 0.9 * np.iinfo(dtype).max * np.cos(0.7 * np.arange(8192))
+    q = np.random.default_rng(0).normal(0, q_level, len(i))
+    np.stack([i, q], axis=1).round().astype(dtype).tofile(file := tmp_path / "real.iq")
+    assert load(file, ReadOptions(sample_rate=48_000, datatype=datatype)).capture.length == len(i)
+
+
 def test_standard_input_is_refused_like_a_file(monkeypatch):
     """A long input would be filtered to fit into a job."""
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=io.BytesIO(noise(20, 0, "i1"))))

@@ -79,9 +79,12 @@ def _middle(codes: Codes, count: int) -> Codes:
 
 
 def _is_suspicious(codes: Codes, datatype: Datatype) -> bool:
-    if _is_sign_of_i(codes) if datatype.component_bytes == 1 else _are_alike(_halves(codes, datatype), math.inf):
+    values = _values(codes, datatype)
+    if _rms(values[:, 0]) > _LOUD:
         return True
-    return _rms(_values(codes, datatype)[:, 0]) > _LOUD
+    if datatype.component_bytes == 1:
+        return _is_sign_of_i(codes)
+    return _are_alike(_halves(codes, datatype), math.inf) and not _is_mostly_weak(values, datatype)
 
 
 def _other_byte_order(codes: Codes, datatype: Datatype) -> str | None:
@@ -115,16 +118,16 @@ def _narrower_type(codes: Codes, datatype: Datatype) -> str | None:
     if datatype.component_bytes == 1:
         return None
     codes = codes[~_is_at_rail(_values(codes, datatype)[:, 0])]  # Both halves of a rail may look weak.
-    halves, bits = _halves(codes, datatype), 4 * datatype.component_bytes
-    if _variety(halves) < _FEWEST_VALUES or _is_clean_tone(halves):
-        return None
-    # Many weak receivers beside a strong one have alike halves too, but then most high halves are only a sign.
-    if (np.abs(_values(codes, datatype)) < 2.0**-bits).mean() > _MOST:
+    halves = _halves(codes, datatype)
+    if not (len(halves) and (_are_alike(halves, _ALIKE) or _are_loud_and_alike(halves))):
         return None
     is_repeated = (np.abs(halves[:, 0].astype(np.int32) - halves[:, 1]) <= 1).mean() > 1 - _MINORITY
-    if not is_repeated and (_are_alike(halves, _ALIKE) or _are_loud_and_alike(halves)):
-        return f"they seem to be pairs of {bits}-bit numbers, {'ci8 or cu8' if bits == 8 else 'such as ci16_le'}"  # noqa: PLR2004
-    return None
+    if is_repeated or _is_mostly_weak(_values(codes, datatype), datatype):
+        return None
+    if _variety(halves) < _FEWEST_VALUES or _is_clean_tone(halves):
+        return None
+    narrower = "8-bit numbers, ci8 or cu8" if halves.itemsize == 1 else "16-bit numbers, such as ci16_le"
+    return f"they seem to be pairs of {narrower}"
 
 
 def _other_sign(codes: Codes, datatype: Datatype) -> str | None:
@@ -155,6 +158,11 @@ def _has_both_signs(values: NDArray[np.float32 | np.int8]) -> bool:
 def _is_at_rail(values: NDArray[np.float32]) -> NDArray[np.bool_]:
     """Return which values are the largest or smallest. A receiver may clip below full scale."""
     return np.asarray((values > values.max() - _RAIL) | (values < values.min() + _RAIL))
+
+
+def _is_mostly_weak(values: NDArray[np.float32], datatype: Datatype) -> bool:
+    """Return whether most high halves are only a sign. Many weak receivers beside a strong one have alike halves."""
+    return bool((np.abs(values) < 2.0 ** (-4 * datatype.component_bytes)).mean() > _MOST)
 
 
 def _is_sign_of_i(codes: Codes) -> bool:
@@ -190,11 +198,12 @@ def _are_loud_and_alike(halves: Halves) -> bool:
     """
     largest = np.iinfo(halves.dtype).max
     halves = halves[((halves > 0) & (halves < largest)).all(axis=1)]
-    if len(halves) < _FEWEST or _variety(halves) < _LOUD_VALUES:
+    if len(halves) < _FEWEST:
         return False
     first, second = (_shares(half, _FINE_BINS, (0, largest + 1)) for half in halves.T)
     unevenness = min(_distance(each, 1 / _FINE_BINS) for each in (first, second))
-    return unevenness > _UNEVEN and _distance(first, second) < _MUCH_SMALLER * unevenness
+    are_alike = unevenness > _UNEVEN and _distance(first, second) < _MUCH_SMALLER * unevenness
+    return are_alike and _variety(halves) >= _LOUD_VALUES
 
 
 def _is_clean_tone(halves: Halves) -> bool:

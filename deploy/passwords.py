@@ -1,4 +1,4 @@
-"""Write the users of RabbitMQ and Redis with generated passwords, for servers that other machines can reach.
+"""Write the users of RabbitMQ and Redis with generated passwords. The shipped files let nobody in.
 
     python3 deploy/passwords.py FOLDER [--keep-rabbitmq] [--keep-redis FILE]
 
@@ -31,20 +31,30 @@ Logins = Mapping[str, Mapping[str, Any]]
 """The fields of definitions.json that hold a password, by the user's name."""
 
 
+def generated_password() -> str:
+    """Return a random password, which needs no escaping in a URL."""
+    return secrets.token_hex(_PASSWORD_BYTES)
+
+
 class Passwords:
-    """The new passwords, by the names of their variables.
+    """The passwords that were given out, by the names of their variables.
 
     Args:
         generate: returns a password for a user.
+        kept: passwords to give out instead of generated ones, by the names of their variables.
     """
 
-    def __init__(self, generate: Callable[[str], str] = lambda _: secrets.token_hex(_PASSWORD_BYTES)) -> None:
+    def __init__(
+        self, generate: Callable[[str], str] = lambda _: generated_password(), kept: Mapping[str, str] | None = None
+    ) -> None:
         self._generate = generate
+        self._kept = kept or {}
         self.variables: dict[str, str] = {}
 
     def new(self, server: str, user: str) -> str:
-        """Make a user's password, and remember it."""
-        return self.variables.setdefault(f"{server}_{user}_PASSWORD".upper(), self._generate(user))
+        """Give a user a password, and remember it."""
+        variable = re.sub(r"[^A-Z0-9]", "_", f"{server}_{user}_PASSWORD".upper())
+        return self.variables.setdefault(variable, self._kept.get(variable) or self._generate(user))
 
 
 def site_files(passwords: Passwords, kept_users: Logins, acl: str) -> dict[str, str]:
@@ -54,7 +64,7 @@ def site_files(passwords: Passwords, kept_users: Logins, acl: str) -> dict[str, 
         kept_users: the users of a running broker that have passwords of their own.
         acl: the users of a running Redis, or nothing.
     """
-    files = {"definitions.json": _definitions(passwords, kept_users), "users.acl": _acl(passwords, acl)}
+    files = {"definitions.json": rabbitmq_definitions(passwords, kept_users), "users.acl": redis_acl(passwords, acl)}
     # These two hold passwords in the clear. If those were kept, the installed files are still right.
     if replica := passwords.variables.get("REDIS_REPLICA_PASSWORD"):
         files["replicated.conf"] = _with_values("replicated.conf", {"masterauth": replica})
@@ -63,7 +73,7 @@ def site_files(passwords: Passwords, kept_users: Logins, acl: str) -> dict[str, 
     return files | {"passwords.env": "".join(f"{name}={value}\n" for name, value in passwords.variables.items())}
 
 
-def _definitions(passwords: Passwords, kept_users: Logins) -> str:
+def rabbitmq_definitions(passwords: Passwords, kept_users: Logins) -> str:
     """Return all users, so that the file can also set up an empty broker."""
     definitions = json.loads((SHIPPED / "rabbitmq/definitions.json").read_bytes())
     for user in definitions["users"]:
@@ -78,13 +88,14 @@ def _salted_hash(password: str) -> str:
 
 
 def _users_with_own_passwords() -> Logins:
-    """Return the broker's users that the published password, which is a user's name, does not let in."""
+    """Return the broker's users that have a password, other than their name, which earlier releases published."""
     listed = _rabbitmqctl("eval", _PRINT_USERS)
     listed.check_returncode()
     return {
         user["name"]: {field: user[field] for field in ("password_hash", "hashing_algorithm")}
         for user in json.loads(listed.stdout.splitlines()[0])
-        if _rabbitmqctl("authenticate_user", user["name"], user["name"]).returncode == os.EX_DATAERR
+        if user["password_hash"]
+        and _rabbitmqctl("authenticate_user", user["name"], user["name"]).returncode == os.EX_DATAERR
     }
 
 
@@ -92,7 +103,7 @@ def _rabbitmqctl(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["rabbitmqctl", "-q", *words], capture_output=True, text=True, check=False)
 
 
-def _acl(passwords: Passwords, current: str) -> str:
+def redis_acl(passwords: Passwords, current: str) -> str:
     """Return the shipped users with their passwords, followed by the installation's own users."""
     lines = {match[1]: match[0] for match in _ACL_USER.finditer(current)}
     shipped = {}
@@ -102,7 +113,7 @@ def _acl(passwords: Passwords, current: str) -> str:
             shipped[name] = match[0]
             continue
         login = _own_login(name, lines.get(name, "")) or ["on", _acl_hash(passwords.new("redis", name))]
-        shipped[name] = " ".join(["user", name, *login, *(rule for rule in rules if not rule.startswith("#"))])
+        shipped[name] = " ".join(["user", name, *login, *(rule for rule in rules if not rule.startswith(("#", ">")))])
     own = [line for name, line in lines.items() if name not in shipped]
     return "\n".join([*shipped.values(), *own, ""])
 

@@ -102,7 +102,7 @@ TRIALS: Final = {
     "worker": 'test "$(id -u)" = 10001 && test ! -w /opt/heimdall && python -c "import worker.service" && '
     "heimdall model --help > /dev/null && heimdall gateway --help > /dev/null && python -c 'import h5py' && "
     "(HEIMDALL_AMQP_URL=no-url python -m worker 2>&1; test $? = 2)",
-    "mlflow": 'test "$(id -u)" = 10002 && test -w /data && mlflow --version',
+    "mlflow": 'test "$(id -u)" = 10002 && test -w /data && mlflow --version && python -c "import mlflow.server.auth"',
     "worker-gpu": 'test "$(id -u)" = 10001 && python -c "'
     "import onnxruntime, worker.service; assert 'CUDAExecutionProvider' in onnxruntime.get_available_providers()\"",
 }

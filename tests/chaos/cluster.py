@@ -12,6 +12,7 @@ from heimdall_apps.stack.rabbit_node import Programs, RabbitNode, scripts
 from heimdall_apps.stack.source import Source, choose
 from tests.chaos.workers import wait_for
 from tests.support.checkout import ROOT
+from tests.support.site_files import site_folder
 
 NODES: Final = 3
 SHIPPED: Final = ROOT / "deploy/rabbitmq"
@@ -142,7 +143,7 @@ def running() -> Iterator[Cluster]:
 def shipped() -> Iterator[Cluster]:
     """Start a cluster from deploy/rabbitmq/cluster.conf, changing only its node names and paths."""
     with ExitStack() as exits:
-        text = (SHIPPED / "cluster.conf").read_text("utf-8").replace("/etc/rabbitmq", str(SHIPPED))
+        text = (SHIPPED / "cluster.conf").read_text("utf-8").replace("/etc/rabbitmq", str(site_folder()))
         members: list[Member] = []
         for number in range(1, NODES + 1):
             members.append(Member(members[0] if members else None, management=True))

@@ -29,16 +29,16 @@ from heimdall_apps.stack.broker import ALONE
 from heimdall_apps.stack.conda import VERSIONS
 from heimdall_apps.stack.rabbit_node import SOCKET_ARGUMENTS
 from tests.support.checkout import ROOT
-from tests.support.composed import Service
+from tests.support.composed import DOCKERFILE, SERVICES, Service, mounts
 from tests.support.manifests import amount
 from tests.support.secured import settings_of
 from tests.support.services import NOBODY
+from tests.support.site_files import compose_project, compose_variables
 from worker.config import ENV_PREFIX, Settings, ignored_variables
 
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
-SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]
-DEFINITIONS = json.loads((ROOT / "deploy/rabbitmq/definitions.json").read_text(encoding="utf-8"))
-USERS_ACL = (ROOT / "deploy/redis/users.acl").read_text(encoding="utf-8")
+DEFINITIONS = json.loads((compose_project() / ".compose/definitions.json").read_text(encoding="utf-8"))
+USERS_ACL = (compose_project() / ".compose/users.acl").read_text(encoding="utf-8")
 LISTENS = {"rabbitmq": {5672, 15672, 15692}, "redis": {6379}, "mlflow": {5000}, "worker": {8080}}
 LISTENS |= {"gateway": {8090}, "prometheus": {9090}, "grafana": {3000}}
 PROGRAM_BYTES = 512 * 1024**2
@@ -119,7 +119,8 @@ def test_model_is_registered_before_the_workers_start() -> None:
     """The built-in model is registered before the workers start, but only if the registry is empty."""
     model, worker = SERVICES["model"], SERVICES["worker"]
     assert worker["depends_on"]["model"] == {"condition": "service_completed_successfully"}
-    assert model["environment"].items() <= worker["environment"].items()
+    for name in ("HEIMDALL_MLFLOW_TRACKING_URI", "HEIMDALL_MODEL_NAME"):
+        assert model["environment"][name] == worker["environment"][name]
     assert {"builtin", "production", "--if-empty"} <= set(model["entrypoint"])
 
 
@@ -132,15 +133,43 @@ def test_model_is_registered_before_the_workers_start() -> None:
 )
 def test_environment_variables_override_published_ports(variables: dict[str, str], published: dict[str, str]) -> None:
     """Docker Compose applies the `PORT_*` variables, and the ports stay bound to the loopback address."""
+    done = _config(compose_project(), variables)
+    ports = {name: json.loads(done.stdout)["services"][name]["ports"][0] for name in published}
+    assert {name: port["published"] for name, port in ports.items()} == published
+    assert {port["host_ip"] for port in ports.values()} == {"127.0.0.1"}
+
+
+def test_compose_puts_the_generated_passwords_in_place() -> None:
+    """Docker Compose reads `.env` as the tests do, and creates no folder in place of a generated file."""
+    services = json.loads(_config(compose_project(), {"COMPOSE_PROFILES": "*"}).stdout)["services"]
+    for name in SERVICES.keys() - {"worker"}:
+        assert services[name].get("environment") == SERVICES[name].get("environment")
+    (acl,) = [volume for volume in services["redis"]["volumes"] if volume["type"] == "bind"]
+    assert (acl["source"], acl["read_only"]) == (str(compose_project() / ".compose/users.acl"), True)
+    assert not acl.get("bind", {}).get("create_host_path")
+
+
+def test_compose_without_passwords_names_the_make_target(tmp_path: Path) -> None:
+    """It stops before it starts anything."""
+    shutil.copy(ROOT / "docker-compose.yml", tmp_path)
+    done = _config(tmp_path, {})
+    assert (done.returncode != 0, "run make compose" in done.stderr) == (True, True)
+
+
+def _config(project: Path, variables: dict[str, str]) -> subprocess.CompletedProcess[str]:
     standalone = shutil.which("docker-compose")
     program = [standalone] if standalone else [shutil.which("docker"), "compose"]
     if not program[0] or subprocess.run([*program, "version"], capture_output=True, check=False).returncode:
         pytest.skip("Docker Compose is not installed")
-    command = [*program, "--env-file", os.devnull, "config", "--format", "json"]
-    done = subprocess.run(command, cwd=ROOT, env=os.environ | variables, capture_output=True, check=True)
-    ports = {name: json.loads(done.stdout)["services"][name]["ports"][0] for name in published}
-    assert {name: port["published"] for name, port in ports.items()} == published
-    assert {port["host_ip"] for port in ports.values()} == {"127.0.0.1"}
+    command = [*program, "config", "--format", "json"]
+    return subprocess.run(command, cwd=project, env=os.environ | variables, capture_output=True, text=True, check=False)
+
+
+def test_mlflow_runs_the_images_command_with_a_login() -> None:
+    """The image itself asks for none, because Kubernetes gives it no passwords."""
+    of_image = json.loads(re.search(r'ENTRYPOINT (\["mlflow".*\])', DOCKERFILE)[1])
+    assert "--app-name" not in of_image
+    assert SERVICES["mlflow"]["entrypoint"][2:] == [*of_image, "--app-name", "basic-auth"]
 
 
 def test_service_environment_variables_are_valid_settings(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,12 +215,12 @@ def _knows(scheme: str, user: str, password: str) -> bool:
     return stored[4:] == hashlib.sha256(stored[:4] + password.encode()).digest()
 
 
-def test_every_development_password_equals_its_user_name() -> None:
-    """Development passwords equal the user names, so nobody mistakes them for secrets (docs/security.md)."""
-    assert all(_knows("amqp", user["name"], user["name"]) for user in DEFINITIONS["users"] if user["password_hash"])
-    hashed = re.findall(r"^user (\w+) on #", USERS_ACL, re.MULTILINE)
-    assert hashed
-    assert all(_knows("redis", user, user) for user in hashed)
+def test_every_secret_of_a_service_is_generated() -> None:
+    """docker-compose.yml holds no password or token of its own."""
+    text = "\n".join(f"{k}={v}" for service in SERVICES.values() for k, v in service.get("environment", {}).items())
+    secrets = re.findall(r'(?:_PASSWORD=|_KEY=|(?:password|token) = "|://\w+:(?=\w+@))([^\s"@]+)', text)
+    assert len(secrets) > len(SERVICES)
+    assert set(secrets) <= set(compose_variables().values())
 
 
 def test_worker_has_time_to_drain_before_its_container_is_killed() -> None:
@@ -286,7 +315,7 @@ def test_raft_log_size_setting_matches_the_rabbitmq_version() -> None:
     """
     broker = SERVICES["rabbitmq"]
     release = tuple(map(int, re.search(r":(\d+)\.(\d+)", broker["image"]).groups()))
-    files = [volume.split(":")[0] for volume in broker["volumes"] if "/conf.d/" in volume]
+    files = [source for source, target in mounts(broker) if "/conf.d/" in target]
     settings = {key: value for file in files for key, value in settings_of(ROOT / file, "=").items()}
     wanted = ALONE["raft.wal_max_size_bytes"] if release >= (4, 3) else None
     assert settings.get("quorum_queue.wal_max_size_bytes") == wanted

@@ -138,7 +138,7 @@ def test_doctor_passes_with_the_deployed_worker_credentials(
         }
     )
     assert diagnosis.code == 0, diagnosis.wrong()
-    assert list(diagnosis.of("note")) == ["name: another worker of this name"]
+    assert set(diagnosis.of("note")) == {"name: another worker of this name", "RabbitMQ: password", "Redis: password"}
     assert "--operator-url" in diagnosis.of("note")["name: another worker of this name"]["cure"]
 
 
@@ -150,7 +150,7 @@ def test_client_doctor_reflects_each_deployed_users_permissions(secured: Secured
     """
     where = ("--client", "--timeout", "1", "--url")
     diagnosis = doctor(*where, secured.amqp("acquisition"))
-    assert list(diagnosis.of("note")) == ["RabbitMQ: follow heimdall.events"]
+    assert list(diagnosis.of("note")) == ["RabbitMQ: password", "RabbitMQ: follow heimdall.events"]
     assert doctor(*where, secured.amqp("client")).of("note") == {}
     refused = doctor(*where, secured.amqp("monitor"))
     assert "acquisition" in refused.wrong()["RabbitMQ: publish to heimdall.iq"]["cure"]

@@ -31,6 +31,7 @@ def test_plain_publisher_and_curl_work_with_the_shipped_users(
         first = world.worker(**settings)
         terminal = Terminal(world, tmp_path)
         terminal.environment["HEIMDALL_AMQP_URL"] = secured.amqp("client")
+        terminal.environment["RABBITMQ_OPERATOR_PASSWORD"] = "operator"
         np.save(tmp_path / "iq.npy", recordings(true_delays(3)))
         port = urlsplit(secured.broker.management_url).port
 

@@ -21,8 +21,12 @@ import yaml
 
 from heimdall_apps.stack.process import OwnedProcess
 from tests.support.checkout import ROOT
+from tests.support.site_files import compose_project, compose_variables
 
-SERVICES: Final[dict[str, dict[str, Any]]] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
+_WITH_PASSWORDS: Final = re.sub(
+    r"\$\{(\w+):\?[^}]*\}", lambda found: compose_variables()[found[1]], (ROOT / "docker-compose.yml").read_text()
+)
+SERVICES: Final[dict[str, dict[str, Any]]] = yaml.safe_load(_WITH_PASSWORDS)["services"]
 DOCKERFILE: Final = (ROOT / "deploy/Dockerfile").read_text(encoding="utf-8").replace("\\\n", " ")
 NAMESPACES: Final = ("unshare", "--mount", "--net", "--uts", "--pid", "--fork", "--kill-child=KILL")
 START_S: Final = 300.0
@@ -34,6 +38,7 @@ PATHS: Final = {"rabbitmq": "/usr/lib/rabbitmq/bin", "mlflow": "/opt/mlflow/bin"
 STAGES: Final = {
     "mlflow": "mlflow",
     "worker": "runtime",
+    "gateway": "runtime",
     "demo": "runtime",
     "model": "runtime",
     "demo-model": "runtime",
@@ -43,6 +48,14 @@ FOLDERS: Final = {"redis": "/data", "mlflow": "/data", "worker": "/tmp"}
 OF_IMAGE: Final = {
     "rabbitmq": {"HOME": "/var/lib/rabbitmq", "RABBITMQ_CONFIG_FILES": "/etc/rabbitmq/conf.d", "LANG": "C.UTF-8"}
 }
+
+
+def mounts(service: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the source and target of a service's volumes, in either syntax."""
+    return [
+        (volume["source"], volume["target"]) if isinstance(volume, dict) else tuple(volume.split(":")[:2])
+        for volume in service.get("volumes", [])
+    ]
 
 
 def worker_environment(folder: Path) -> Path:
@@ -110,9 +123,13 @@ class Room:
         self.run(["mount", "-t", "tmpfs", "tmpfs", "/etc/rabbitmq"])  # Hide the machine's own configuration.
         self.start(Service("names", ["/usr/bin/python3", str(ROOT / "tests/support/names.py")], {}, []))
         for service in SERVICES.values():
-            for volume in service.get("volumes", []):
-                if "rabbitmq-4.3.conf" not in volume:  # The RabbitMQ of this machine may be too old to start with it.
-                    self._mount(*volume.split(":")[:2])
+            for source, target in mounts(service):
+                if "rabbitmq-4.3.conf" in source:  # The RabbitMQ of this machine may be too old to start with it.
+                    continue
+                if source.startswith("."):
+                    self.bind(compose_project() / source, target)
+                else:
+                    self.run(["sh", "-c", f"mkdir -p {target} && mount -t tmpfs tmpfs {target}"])
 
     def close(self) -> None:
         """Stop the sandbox and all its services."""
@@ -174,11 +191,9 @@ class Room:
         variables = [f"{name}={value}" for name, value in ({"HOME": "/root"} | env).items()]
         return [*enter, "env", "-i", f"--chdir={folder}", *variables, *argv]
 
-    def _mount(self, source: str, target: str) -> None:
-        if not source.startswith("."):
-            self.run(["sh", "-c", f"mkdir -p {target} && mount -t tmpfs tmpfs {target}"])
-            return
-        path = ROOT / source
+    def bind(self, path: Path, target: str) -> None:
+        """Mount a file or folder read-only, in place of any that was mounted there."""
+        self.ask(["umount", target], {})
         make = f"mkdir -p {target}" if path.is_dir() else f"mkdir -p {Path(target).parent} && touch {target}"
         self.run(["sh", "-c", f"{make} && mount --bind {path} {target} && mount -o remount,bind,ro {target}"])
 

@@ -6,6 +6,8 @@ import re
 import yaml
 
 from tests.support.checkout import ROOT
+from tests.support.composed import mounts
+from tests.support.site_files import compose_project
 
 DEFINITIONS = json.loads((ROOT / "deploy/rabbitmq/definitions.json").read_text())
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
@@ -47,9 +49,8 @@ def test_every_image_is_pinned_and_every_mount_exists() -> None:
     """Image tags include a minor version, and bind-mount sources exist so that Docker does not create them."""
     for service in COMPOSE["services"].values():
         assert re.search(r":v?\d+\.\d+", service.get("image", ":1.0"))
-        for volume in service.get("volumes", []):
-            source = volume.partition(":")[0]
-            assert source in COMPOSE["volumes"] or (ROOT / source).exists(), source
+        for source, _ in mounts(service):
+            assert source in COMPOSE["volumes"] or (compose_project() / source).exists(), source
 
 
 def test_dashboard_and_alerts_use_only_defined_metrics() -> None:

@@ -17,6 +17,7 @@ from heimdall_apps.cli.commands.doctor import passwords as doctor
 from tests.chaos.cluster import Member
 from tests.support.own_servers import needs_own_servers
 from tests.support.secured import settings_of
+from tests.support.site_files import site_folder
 
 DEFINITIONS = json.loads((SHIPPED / "rabbitmq/definitions.json").read_bytes())
 ACL = (SHIPPED / "redis/users.acl").read_text()
@@ -28,10 +29,11 @@ def script(*words, environment=None):
     return subprocess.run(argv, capture_output=True, text=True, check=False, env=environment)
 
 
-def test_shipped_files_let_no_administrator_in():
-    """A replica may read everything, and a Sentinel may replace the data."""
-    assert [user["password_hash"] for user in DEFINITIONS["users"] if "administrator" in user["tags"]] == [""]
-    assert re.findall(r"^user (\w+) on", ACL, re.MULTILINE) == ["health", "worker", "client", "operator"]
+def test_shipped_files_let_nobody_in():
+    """Only Redis's health check may ping."""
+    assert {user["password_hash"] for user in DEFINITIONS["users"]} == {""}
+    assert re.findall(r"^user (\w+) on", ACL, re.MULTILINE) == ["health"]
+    assert not re.search(r" [#>]", ACL)
     assert not re.search(r"^user \w+ on", (SHIPPED / "redis/sentinel.conf").read_text(), re.MULTILINE)
 
 
@@ -77,8 +79,8 @@ def test_existing_folder_and_wrong_input_are_refused(tmp_path):
 @pytest.mark.slow
 @needs_own_servers
 def test_changed_password_outlasts_an_upgrade_and_a_restart(tmp_path):
-    """The broker starts with the published passwords, and one is changed by hand. Then its file is replaced."""
-    installed = Path(shutil.copy(SHIPPED / "rabbitmq/definitions.json", tmp_path))
+    """The broker starts with the published passwords, one is changed and one cleared. Then its file is replaced."""
+    installed = Path(shutil.copy(site_folder() / "definitions.json", tmp_path))
     with closing(Member()) as node:
 
         def logs_in(user, password):
@@ -92,7 +94,7 @@ def test_changed_password_outlasts_an_upgrade_and_a_restart(tmp_path):
         node.configure((SHIPPED / "rabbitmq/rabbitmq.conf").read_text().replace("/etc/rabbitmq", str(tmp_path)))
         node.start()
         node.execute(["rabbitmqctl", "await_startup"])
-        assert not logs_in("heimdall", "heimdall")
+        node.execute(["rabbitmqctl", "clear_password", "client"])
         node.execute(["rabbitmqctl", "change_password", "operator", "a-new-secret"])
         environment = node._env | {"PATH": f"{node._programs.scripts}:{node._env['PATH']}"}
         ran = script(tmp_path / "site", "--keep-rabbitmq", environment=environment)
@@ -106,5 +108,6 @@ def test_changed_password_outlasts_an_upgrade_and_a_restart(tmp_path):
         assert logs_in("operator", "a-new-secret")
         assert logs_in("worker", made["RABBITMQ_WORKER_PASSWORD"])
         assert not logs_in("worker", "worker")
+        assert logs_in("client", made["RABBITMQ_CLIENT_PASSWORD"])
         written = json.loads(installed.read_bytes())  # An empty broker would refuse the permissions of a missing user.
         assert [user["name"] for user in written["users"]] == [user["name"] for user in DEFINITIONS["users"]]

@@ -1,7 +1,6 @@
-"""Warn of the shipped development passwords on servers that other machines can reach."""
+"""Warn of the passwords that earlier releases published."""
 
 from collections.abc import Iterable, Iterator
-from ipaddress import ip_address
 from typing import Final
 
 from heimdall.wire.urls import parse_url, redis_address, split_urls
@@ -40,17 +39,10 @@ def of_redis(part: Part, url: str) -> Iterator[Finding]:
 
 
 def _findings(part: Part, logins: Iterable[tuple[str | None, str | None]]) -> Iterator[Finding]:
-    exposed = {host for password, host in logins if password in SHIPPED and host and not _is_loopback(host)}
+    exposed = {host for password, host in logins if password in SHIPPED and host}
     if exposed:
         yield part.note(
             "password",
-            f"the URL uses a publicly known development password for {', '.join(sorted(exposed))}",
-            "give all users new passwords with deploy/passwords.py: see docs/deployment.md",
+            f"the URL uses a publicly known password for {', '.join(sorted(exposed))}",
+            "give all users new passwords with `make compose` or deploy/passwords.py: see docs/deployment.md",
         )
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host.rpartition(".")[2] == "localhost"

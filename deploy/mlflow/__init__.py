@@ -1,0 +1,1 @@
+"""The log-in of the MLflow server in docker-compose.yml."""

@@ -151,6 +151,6 @@ def test_client_doctor_reflects_each_deployed_users_permissions(secured: Secured
     where = ("--client", "--timeout", "1", "--url")
     diagnosis = doctor(*where, secured.amqp("acquisition"))
     assert list(diagnosis.of("note")) == ["RabbitMQ: password", "RabbitMQ: follow heimdall.events"]
-    assert doctor(*where, secured.amqp("client")).of("note") == {}
+    assert list(doctor(*where, secured.amqp("client")).of("note")) == ["RabbitMQ: password"]
     refused = doctor(*where, secured.amqp("monitor"))
     assert "acquisition" in refused.wrong()["RabbitMQ: publish to heimdall.iq"]["cure"]

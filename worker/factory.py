@@ -144,15 +144,20 @@ def build_registry(settings: Settings, *, keep_view: bool = False) -> RegistryPr
     )
 
 
-def build_settler(
-    settings: Settings, store: StoreConnection, shares: Shares, metrics: Metrics, performance: Performance
+def build_settler(  # noqa: PLR0913, PLR0917 - its parts
+    settings: Settings,
+    store: StoreConnection,
+    shares: Shares,
+    recent: RecentIndex,
+    metrics: Metrics,
+    performance: Performance,
 ) -> Settler:
     """Build the component that stores outcomes, publishes replies and acknowledges jobs."""
     policy = AnswerPolicy(
         settings.instance, settings.events_enabled, settings.stale_after_s, settings.max_outcome_bytes
     )
     outcomes = OutcomeStore(store, settings.result_ttl_s)
-    return Settler(outcomes, metrics, performance, policy, shares, recent=RecentIndex(store))
+    return Settler(outcomes, metrics, performance, policy, shares, recent=recent)
 
 
 def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> Intake:

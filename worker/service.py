@@ -42,6 +42,7 @@ from worker.runtime.child import giving_way
 from worker.runtime.memory import return_memory_soon, tune_memory
 from worker.store.fleet import FleetBoard
 from worker.store.marker import agree_on_marker
+from worker.store.recent import RecentIndex
 from worker.store.shares import Shares
 from worker.telemetry.logs import count_dropped_lines
 from worker.telemetry.metrics import Metrics
@@ -89,7 +90,8 @@ class Service:
         fault_check = FaultCheck(self._swapper.load_previous, compute_limits(settings))
         self._monitor = VersionMonitor(self._roll_back, fault_check.evidence, metrics)
         self._quotas = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
-        settler = build_settler(settings, self._store, self._quotas, metrics, self._performance)
+        self._recent = RecentIndex(self._store)
+        settler = build_settler(settings, self._store, self._quotas, self._recent, metrics, self._performance)
         self._feedback = build_feedback(
             settings,
             self._models,
@@ -158,6 +160,7 @@ class Service:
                 self._control,
                 self._store,
                 self._quotas,
+                self._recent,
                 http,
                 self._feedback,
                 self._outbox,
@@ -197,6 +200,7 @@ class Service:
         return [
             self._beat.run(),
             self._store.watch(),
+            self._recent.run(),
             self._watch_redis_memory(),
             self._shared_pages.run(),
             self._follow_registry(),

@@ -27,7 +27,7 @@ from worker.batch.answers import Answer, ComputedJob, error_answer, stored_answe
 from worker.batch.messages import dead_letter, event_publications, is_dead, is_news, reply, too_large_reply
 from worker.jobs.delivery import Delivery
 from worker.store.outcomes import OutcomeStore
-from worker.store.recent import Listed, RecentIndex
+from worker.store.recent import Listed, RecentIndex, index_bytes
 from worker.store.shares import Shares, Stored
 from worker.telemetry import tracing
 from worker.telemetry.metrics import Metrics
@@ -156,7 +156,7 @@ class Settler:
                 "send fewer windows per job, request fewer confidence levels, or raise HEIMDALL_MAX_OUTCOME_BYTES"
             )
             return error_answer(answer, TooLarge(detail))
-        if self._shares is not None and not self._shares.admits(answer.identity.publisher, size):
+        if self._shares is not None and not self._shares.admits(answer.identity.publisher, size, _index_bytes(answer)):
             detail = f"this publisher's quota in Redis is used up: a result of {size} bytes is refused for now"
             return error_answer(answer, QuotaExceeded(detail))
         return answer
@@ -178,7 +178,7 @@ class Settler:
             if body != answer.outcome.body:
                 answers[index] = stored_answer(answer, body)
         return answers, [
-            Stored(job_id, answer.identity.publisher, len(body), ttl_s)
+            Stored(job_id, answer.identity.publisher, len(body) + _index_bytes(answer), ttl_s)
             for (index, answer), (job_id, body), ttl_s in zip(fresh.items(), entries, ttls_s, strict=False)
             if answers[index] is answer
         ]
@@ -329,6 +329,11 @@ def _is_cheap_failure(answer: Answer) -> bool:
 
 def _suspect_ids(deliveries: Iterable[Delivery]) -> list[str]:
     return [delivery.job_id for delivery in deliveries if delivery.job_id and delivery.suspect]
+
+
+def _index_bytes(answer: Answer) -> int:
+    job = answer.identity
+    return 0 if answer.outcome.error else index_bytes(job.job_id or "", job.publisher, job.session_id)
 
 
 def _life_s(shares: Shares, answer: Answer) -> int:

@@ -17,9 +17,9 @@ Over-quota outcomes stored while Redis is 60 to 70 % full expire within seconds.
 can soon be retried. Several publishers together could still fill Redis within their quotas. Quotas therefore shrink:
 those of the largest publishers from 70 %, and the others from 80 %, which one publisher cannot exceed on its own.
 
-A publisher's usage (its "level") is a counter in Redis that all workers share. Each stored outcome adds its size, and
-the counter decays exponentially with the full TTL as its time constant. At a steady rate, it equals the memory that the
-outcomes occupy.
+A publisher's usage (its "level") is a counter in Redis that all workers share. Each stored outcome adds its size and
+that of its index entries, and the counter decays exponentially with the full TTL as its time constant. At a steady
+rate, it equals the memory that the outcomes occupy.
 
 Redis frees expired keys lazily, which can take minutes, but reading an expired key frees it at once. Outcomes with the
 minimum TTL are therefore read once after they expire, and subtracted from the publisher's usage.
@@ -123,7 +123,11 @@ return string.format('%.0f', level)
 
 
 class Stored(NamedTuple):
-    """A job's result or error that was stored in Redis, with its size in bytes and its TTL in seconds."""
+    """A job's result or error that was stored in Redis, with its TTL in seconds.
+
+    Attributes:
+        size: its bytes, and those of its entries in the index of recent results.
+    """
 
     job_id: str
     publisher: str | None
@@ -174,8 +178,8 @@ class Shares:
         borrowed = shortest * math.pow(self._life_s / shortest, _remaining(usage, *_BORROWING))
         return round(max(by_quota, borrowed))
 
-    def admits(self, publisher: str | None, size: int) -> bool:
-        """Return whether the publisher's Redis quota allows storing a result of this size.
+    def admits(self, publisher: str | None, size: int, index_bytes: int = 0) -> bool:
+        """Return whether the publisher's Redis quota allows storing a result of this size, and listing it.
 
         An accepted result counts at once towards this worker's estimate of the memory in use. The method `fill` later
         refreshes the estimate from Redis.
@@ -186,8 +190,8 @@ class Shares:
         is_crowded = usage > (_REFUSES_LARGE if size > SMALL_BYTES else _REFUSES_SMALL)
         if is_crowded and self._quotas_used(name, usage, now) > _FULL:
             return False
-        self._record(name, self._filled(name, now) + size + OVERHEAD_BYTES, now)
-        self._admitted_bytes += size
+        self._record(name, self._filled(name, now) + size + index_bytes + OVERHEAD_BYTES, now)
+        self._admitted_bytes += size + index_bytes
         return True
 
     async def fill(self, stored: Sequence[Stored]) -> None:
@@ -195,7 +199,7 @@ class Shares:
 
         A Redis failure is logged once and otherwise ignored.
         """
-        if not self._connection.max_memory or not self._connection.up:
+        if not self._connection.max_memory:
             return
         if len(self._levels) > _MAX_PUBLISHERS:
             self._levels.clear()

@@ -1,8 +1,10 @@
 """Tests of writing and reading the index of recent results, on a real Redis."""
 
+import asyncio
 import json
 import re
 from datetime import UTC, datetime, timedelta
+from uuid import uuid4
 
 import pytest
 from redis.asyncio import Redis
@@ -16,9 +18,10 @@ from heimdall_apps.cli.commands.doctor.service.store import examine_store
 from heimdall_apps.cli.console.finding import State
 from tests.support.fake_worker import result
 from tests.support.secured import USERS_ACL
+from tests.support.waiting import until
 from worker.config import Settings
 from worker.store.outcomes import OutcomeStore
-from worker.store.recent import Listed, RecentIndex
+from worker.store.recent import Listed, RecentIndex, index_bytes
 
 INDEX = "heimdall:recent:{1}:"
 
@@ -112,6 +115,42 @@ async def test_index_that_cannot_be_written_is_logged_once(connection, admin):
         for job_id in "ab":
             await index.add([Listed(job_id, None, None, 60)])
     assert ([entry["event"] for entry in logs], connection.up) == (["store.unlisted"], True)
+
+
+async def test_result_is_listed_before_the_probe_has_seen_redis_recover(connection, admin):
+    """A retry can store a result while the connection still counts as down."""
+    connection._down.set()
+    await RecentIndex(connection).add([Listed("early", None, None, 60)])
+    assert await admin.zrange(f"{INDEX}all", 0, -1) == [b"early"]
+
+
+@pytest.mark.parametrize("step", ["run", "close"])
+async def test_refused_entries_are_listed_later_and_in_order(connection, admin, step):
+    """That happens in the background, and at shutdown. A result that has expired meanwhile is left out."""
+    await admin.set(f"{INDEX}all", "not a sorted set")
+    index, job_ids = RecentIndex(connection), [str(number) for number in range(1200)]
+    await index.add([Listed("expired", None, None, 0), *(Listed(job_id, None, None, 60) for job_id in job_ids)])
+    await index.close()
+    await admin.delete(f"{INDEX}all")
+    retrying = asyncio.create_task(getattr(index, step)())
+    await until(lambda: not index._waiting)
+    retrying.cancel()
+    assert await admin.zrange(f"{INDEX}all", 0, -1) == [job_id.encode() for job_id in job_ids]
+
+
+@pytest.mark.parametrize(
+    ("publisher", "session"),
+    [(None, None), ("client", None), ("client", "van"), ("client", "{}"), ("c", "s" * 90 + "{}")],
+)
+async def test_estimate_of_an_entrys_memory_is_close(connection, admin, publisher, session):
+    """Quotas count this estimate. With `{}`, each result has a session of its own."""
+    results = [Listed(str(uuid4()), publisher, session and session.format(number), 60) for number in range(3000)]
+    await RecentIndex(connection).write(results)
+    usages = admin.pipeline(transaction=False)
+    for key in await admin.keys(f"{INDEX}*"):
+        usages.memory_usage(key, samples=0)
+    estimate = sum(index_bytes(*result[:3]) for result in results)
+    assert 0.9 < estimate / sum(await usages.execute()) < 1.6
 
 
 async def test_doctor_says_if_the_index_cannot_be_written_or_read(start_redis):

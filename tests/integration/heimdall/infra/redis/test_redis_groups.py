@@ -11,11 +11,12 @@ import pytest
 from heimdall.client.outcomes import Outcomes, StoreUnreachable
 from heimdall.infra.redis.client import FAILURES, connect
 from heimdall.infra.redis.listing import Selection
+from heimdall.wire.recent import INDEX_KEY_PREFIX
 from heimdall_apps.cli.commands.dead.replay import StoredOutcomes, StoredState
 from heimdall_apps.cli.commands.doctor.service.store import examine_store
 from heimdall_apps.cli.console.finding import State
 from tests.support.own_servers import needs_own_servers
-from tests.support.redis_groups import SERVICE, Group, redis_cluster, redis_sentinel
+from tests.support.redis_groups import HOST, SERVICE, Group, redis_cluster, redis_sentinel
 from tests.support.services import NOBODY
 from tests.support.waiting import until
 from worker.config import Settings
@@ -76,9 +77,9 @@ async def worker_store(group):
 
 
 async def complaints(url):
-    """Return the doctor's warnings and errors about a Redis URL, as strings."""
+    """Return the doctor's warnings and errors about a Redis URL, except for the tests' published passwords."""
     findings = [finding async for finding in examine_store(Settings(redis_url=url))]
-    return [str(finding) for finding in findings if finding.state is not State.WELL]
+    return [str(finding) for finding in findings if finding.state is not State.WELL and finding.what != "password"]
 
 
 async def test_all_worker_operations_work_across_hash_slots(group):
@@ -120,6 +121,39 @@ async def test_results_are_listed_across_hash_slots(group):
         await RecentIndex(connection).write([Listed(name, "a", "s", 60) for name in names])
         page = await reader.page(Selection("a", "s"), 100)
     assert [job_id for job_id, _ in page.results] == names[::-1]
+
+
+async def test_no_entry_is_lost_while_the_slot_of_the_index_migrates():
+    """Results arrive after each key that moves, for old sessions and for new ones."""
+    with redis_cluster(replicas=0) as group:
+        async with worker_store(group) as (connection, _):
+            index, job_ids = RecentIndex(connection), {"old": [], "new": []}
+
+            async def add(session):
+                job_ids[session].append(f"{session}-{len(job_ids[session])}")
+                await index.add([Listed(job_ids[session][-1], "a", session, 600)])
+
+            def cluster(node, *words):
+                return node.admin.execute_command("CLUSTER", *words)
+
+            await add("old")
+            slot = cluster(group.nodes[0], "KEYSLOT", INDEX_KEY_PREFIX)
+            target, _, source = sorted(group.nodes, key=lambda node: cluster(node, "COUNTKEYSINSLOT", slot))
+            cluster(target, "SETSLOT", slot, "IMPORTING", cluster(source, "MYID"))
+            cluster(source, "SETSLOT", slot, "MIGRATING", cluster(target, "MYID"))
+            while keys := cluster(source, "GETKEYSINSLOT", slot, 100):
+                login = ("AUTH2", "heimdall", "heimdall")
+                source.admin.execute_command("MIGRATE", HOST, target.port, min(keys), 0, 60_000, *login)
+                await add("old")
+            await add("new")
+            for node in (target, source):
+                cluster(node, "SETSLOT", slot, "NODE", cluster(target, "MYID"))
+            retrying = asyncio.create_task(index.run())
+            await until(lambda: not index._waiting)
+            retrying.cancel()
+            for session, added in job_ids.items():
+                listed = await connection.commands.execute("ZRANGE", f"{INDEX_KEY_PREFIX}session:{session}", 0, -1)
+                assert {job_id.decode() for job_id in listed} == set(added)
 
 
 async def test_replay_can_delete_and_restore_a_stored_error(group):

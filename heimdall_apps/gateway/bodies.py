@@ -6,13 +6,17 @@ that can finish, and uploads cannot block each other for ever.
 
 Once the broker has confirmed a job, its body is *spare*: it serves only to publish the job again if the reply is lost.
 A spare body counts against no quota, and is dropped as soon as an upload needs its room.
+
+The same memory holds what has no known size until it is made: the job of an upload that is decoded, and a large
+response. It is counted at once, even beyond the limit. Only a few are made at a time, and none while the limit is
+exceeded, so the excess stays small.
 """
 
 import asyncio
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import Final
 
 from fastapi import Request
@@ -37,6 +41,7 @@ class Bodies:
         self._spare: dict[Body, Callable[[], None]] = {}
         """The spare bodies, oldest first, each with the function that drops it."""
         self._spare_bytes = 0
+        self._released = asyncio.Event()
 
     @property
     def held(self) -> int:
@@ -57,11 +62,31 @@ class Bodies:
             self._forget_spare(body)
             body.release()
 
+    @asynccontextmanager
+    async def making(self, caller: str, slots: asyncio.Semaphore, patience_s: float) -> AsyncIterator[None]:
+        """Hold one of the slots, at a time when no limit is exceeded. Count what the block makes with `take`.
+
+        Raises:
+            GatewayProblem: a limit is still exceeded after `patience_s`.
+        """
+        deadline = asyncio.get_running_loop().time() + patience_s
+        while True:
+            async with slots:
+                if self._fits(caller, 0, self.limits.held_bytes):
+                    yield
+                    return
+            try:  # Without a slot, which another caller may be able to use.
+                async with asyncio.timeout_at(deadline):
+                    while not self._fits(caller, 0, self.limits.held_bytes):
+                        await self._released.wait()
+            except TimeoutError:
+                raise self._no_turn(caller, 0, patience_s) from None
+
     def take_step(self, caller: str, size: int) -> bool:
         """Reserve a part of a body if memory is plentiful. Return whether it is."""
         if caller in self._lines or not self._fits(caller, size, self.limits.held_bytes // 2):
             return False
-        self._reserve(caller, size)
+        self.take(caller, size)
         return True
 
     async def take_rest(self, caller: str, size: int, patience_s: float) -> None:
@@ -87,27 +112,31 @@ class Bodies:
         finally:
             self._waiting -= 1
 
-    def give(self, caller: str, size: int) -> None:
-        """Release reserved memory, and let the uploads that now fit go on."""
-        self._reserved[caller] -= size
-        self._grant()
-
-    def keep_spare(self, body: Body, drop: Callable[[], None]) -> None:
-        """Count a body as spare from now on. `drop` must free it."""
-        if body not in self._spare:
-            self._spare[body] = drop
-            self._spare_bytes += body.length
-            body.release()
-
-    def _fits(self, caller: str, size: int, limit_bytes: int) -> bool:
-        return self._reserved[caller] + size <= limit_bytes // 2 and self._reserved.total() + size <= limit_bytes
-
-    def _reserve(self, caller: str, size: int) -> None:
+    def take(self, caller: str, size: int) -> None:
+        """Reserve memory, whether or not it fits."""
         self._reserved[caller] += size
         while self._spare and self.held > self.limits.held_bytes:
             body, drop = next(iter(self._spare.items()))
             self._forget_spare(body)
             drop()
+
+    def give(self, caller: str, size: int) -> None:
+        """Release reserved memory, and let the uploads that now fit go on."""
+        self._reserved[caller] -= size
+        self._grant()
+        self._released.set()
+        self._released.clear()
+
+    def keep_spare(self, body: Body, drop: Callable[[], None], kept_bytes: int = 0) -> None:
+        """Count a body as spare from now on. `drop` must free it, except for `kept_bytes`, which stay reserved."""
+        if body not in self._spare:
+            self._spare[body] = drop
+            body.length -= kept_bytes
+            self._spare_bytes += body.length
+            body.release(keep=kept_bytes)
+
+    def _fits(self, caller: str, size: int, limit_bytes: int) -> bool:
+        return self._reserved[caller] + size <= limit_bytes // 2 and self._reserved.total() + size <= limit_bytes
 
     def _forget_spare(self, body: Body) -> None:
         if self._spare.pop(body, None):
@@ -120,13 +149,13 @@ class Bodies:
             while line and (line[0][1].cancelled() or self._fits(caller, line[0][0], self.limits.held_bytes)):
                 size, turn = line.popleft()
                 if not turn.cancelled():
-                    self._reserve(caller, size)
+                    self.take(caller, size)
                     turn.set_result(None)
             if not line:
                 del self._lines[caller]
 
     def _no_turn(self, caller: str, size: int, patience_s: float) -> GatewayProblem:
-        waited = f"the upload has waited {patience_s:g} s for memory, and no job was published"
+        waited = f"the request has waited {patience_s:g} s for memory, and no job was published"
         if self._reserved[caller] + size > self.limits.held_bytes // 2:
             return GatewayProblem(
                 "too_many_requests", f"{waited}: your other requests use up your quota; try again when they have ended"
@@ -138,7 +167,7 @@ class Body:
     """Reads one request's body. A `Content-Length` above the limit is rejected before anything is read.
 
     Attributes:
-        length: the bytes read so far.
+        length: the bytes read so far, or those of what the body has become.
         waited_s: how long the upload has waited for its turn.
     """
 
@@ -166,6 +195,26 @@ class Body:
             await self._make_room(expected)
         self.release(keep=self.length)
         return b"".join(chunks)
+
+    @asynccontextmanager
+    async def converting(self, slots: asyncio.Semaphore) -> AsyncIterator[None]:
+        """Wait for a turn to make something larger of the body. Call `replace` right after the block.
+
+        Raises:
+            GatewayProblem: its turn has not come in time.
+        """
+        began = time.monotonic()
+        async with self._bodies.making(self._caller, slots, self._patience_s - self.waited_s):
+            self.waited_s += time.monotonic() - began
+            yield
+
+    def replace(self, size: int) -> None:
+        """Count so many bytes instead of those that were read."""
+        if (growth := size - self._reserved) > 0:
+            self._bodies.take(self._caller, growth)
+            self._reserved = size
+        self.length = size
+        self.release(keep=size)
 
     def release(self, keep: int = 0) -> None:
         """Give back the memory that is reserved for this body, except for `keep` bytes."""

@@ -24,7 +24,8 @@ KEPT: Final = 1000
 _WAITING: Final = 2 * KEPT
 """Maximum number of events queued for one listener.
 
-A listener that falls further behind is disconnected, and may reconnect to catch up.
+A listener that falls further behind is disconnected, and may reconnect to catch up. Events that are not for it count
+too, so all listeners together hold only the newest frames.
 """
 _BEAT_S: Final = 15.0
 _BEAT: Final = b": \n\n"
@@ -65,10 +66,21 @@ class Listener:
     def __init__(self, caller: Caller, session: str | None) -> None:
         self.caller, self._session = caller, session
         self._waiting: asyncio.Queue[bytes | None] = asyncio.Queue(_WAITING)
+        self._offered = 0
+        self._queued_at: deque[int] = deque()
+        """For each queued frame, the number of events that had been offered by then."""
 
     def concerns(self, event: SentEvent) -> bool:
         """Return whether the event passes this listener's session filter and permissions."""
         return event is _BREAK or (self._session in (None, event.session) and self.caller.owns(event.publisher))
+
+    def offer(self, event: SentEvent) -> bool:
+        """Queue an event if it concerns this listener. Returns False, and ends the stream, if that is far behind."""
+        self._offered += 1
+        if self._queued_at and self._offered - self._queued_at[0] > _WAITING:
+            self.end()
+            return False
+        return self.tell(event.frame) if self.concerns(event) else True
 
     def tell(self, frame: bytes) -> bool:
         """Queue a frame. Returns False, and ends the stream, if the queue is full."""
@@ -77,12 +89,14 @@ class Listener:
         except asyncio.QueueFull:
             self.end()
             return False
+        self._queued_at.append(self._offered)
         return True
 
     def end(self) -> None:
         """End the stream and drop the queued frames; the listener can get them by reconnecting."""
         while not self._waiting.empty():
             self._waiting.get_nowait()
+        self._queued_at.clear()
         self._waiting.put_nowait(None)
 
     async def frames(self) -> AsyncIterator[bytes]:
@@ -93,9 +107,11 @@ class Listener:
                 async with asyncio.timeout(_BEAT_S):
                     frame = await self._waiting.get()
             except TimeoutError:
-                frame = _BEAT
+                yield _BEAT
+                continue
             if frame is None:
                 return
+            self._queued_at.popleft()
             yield frame
 
 
@@ -186,9 +202,7 @@ class EventHub:
             listener.end()
 
     def _tell(self, event: SentEvent) -> None:
-        for listener in [candidate for candidate in self._listeners if candidate.concerns(event)]:
-            if not listener.tell(event.frame):
-                self._listeners.discard(listener)
+        self._listeners -= {listener for listener in self._listeners if not listener.offer(event)}
 
     def _read(self) -> list[SentEvent]:
         """Parse the pending events, add them to the history, and return them.

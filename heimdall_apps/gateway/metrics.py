@@ -27,7 +27,7 @@ class GatewayMetrics:
         )
         self.in_flight = self._gauge("in_flight", "Jobs waiting for a worker's reply.")
         self.streams = self._gauge("event_streams", "Open event streams.")
-        self.held = self._gauge("held_bytes", "Memory used by request bodies.")
+        self.held = self._gauge("held_bytes", "Memory used by request bodies, their jobs, and large responses.")
         self.connections = self._gauge("connections", "Open connections.")
         self.cut = self._counter("cut_connections", "Connections closed by the gateway, by reason.", "why")
 

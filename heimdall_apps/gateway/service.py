@@ -32,13 +32,16 @@ from heimdall_apps.gateway.metrics import GatewayMetrics
 from heimdall_apps.gateway.options import GatewayOptions
 from heimdall_apps.gateway.problems import GatewayProblem, of_client, outcome_response
 from heimdall_apps.gateway.query import JobQuery
-from heimdall_apps.gateway.submission import Submission
+from heimdall_apps.gateway.responses import counted
+from heimdall_apps.gateway.submission import CONVERSIONS_AT_ONCE, Submission
 from heimdall_apps.gateway.tokens import Caller, Role, everybody
 from heimdall_apps.gateway.workers import ReloadOrder, WorkerPages, reload
 
 _CONNECT_S: Final = FirstConnection(3.0)
 _LISTINGS_AT_ONCE: Final = 8
 """Each listing holds some megabytes while it is read. More at once would only compete for the one event loop."""
+_LOOKUPS_AT_ONCE: Final = 32
+"""An outcome may have 1 MiB, which is counted only when it has been read."""
 _EXPIRE_ADVICE: Final = (
     "If the workers are overloaded and a late answer is of no use to you, add ?expire=true to your requests: workers "
     "then give up late jobs, and answer others in time"
@@ -67,6 +70,8 @@ class Gateway:
         self.pages = WorkerPages(options.worker_url, self._outcomes, options.routing_key)
         self._in_flight: Counter[str] = Counter()
         self._listings = asyncio.Semaphore(_LISTINGS_AT_ONCE)
+        self._lookups = asyncio.Semaphore(_LOOKUPS_AT_ONCE)
+        self._conversions = asyncio.Semaphore(CONVERSIONS_AT_ONCE)
         self.metrics.held.set_function(lambda: self._bodies.held)
         self.metrics.streams.set_function(lambda: self.hub.listening)
         self.metrics.in_flight.set_function(self._in_flight.total)
@@ -111,22 +116,21 @@ class Gateway:
         caller, query = self.caller(request, Role.SUBMIT), JobQuery.of(request.scope["query_string"])
         timeout_s = query.timeout_s or self.options.timeout_s
         with self._admitted(caller), self._bodies.reading(request, caller.name, timeout_s) as body:
-            submission = Submission(request, query, caller, batch, self.pages.sample_rate, timeout_s)
+            submission = Submission(request, query, caller, batch, self.pages.sample_rate, timeout_s, self._conversions)
             try:
                 job = HeldJob(await submission.job(body))  # No other reference may keep the message's body in memory.
             except JobError as error:
                 return outcome_response(orjson.dumps(error.problem(None)), PROBLEM_CONTENT_TYPE, error.code)
             except HeimdallError as error:
                 raise of_client(error) from None
-            if submission.upload is None:  # Uploaded files are needed until the reply, to complete it.
-                job.on_confirm = lambda confirmed: self._bodies.keep_spare(body, confirmed.drop_body)
+            job.on_confirm = lambda confirmed: self._bodies.keep_spare(body, confirmed.drop_body, submission.kept_bytes)
             is_urgent = job.message.priority == "urgent"
             asking = self._ask_unless_overloaded(submission, job) if is_urgent else self._ask(submission, job)
             try:
                 reply = await unless_gone(request, asking)
             except HeimdallError as error:
                 raise _problem_of(error, job.message) from None
-        return _answer(submission.completed(reply))
+        return counted(_answer(submission.completed(reply)), self._bodies, caller.name)
 
     async def result(self, caller: Caller, job_id: str) -> Response:
         """Return a job's result or error (its outcome) from Redis.
@@ -135,7 +139,8 @@ class Gateway:
             GatewayProblem: no outcome is stored, or it belongs to another user. Both cases give the same response.
         """
         try:
-            body = await self._outcomes.stored(job_id)
+            async with self._bodies.making(caller.name, self._lookups, self.options.timeout_s):
+                body = await self._outcomes.stored(job_id)
         except HeimdallError as error:
             raise of_client(error, job_id) from None
         document: dict[str, Any] = {} if body is None else orjson.loads(body)
@@ -146,7 +151,8 @@ class Gateway:
                 job_id=job_id,
             )
         failed = document.get("code") is not None  # The lookup itself succeeded: status 200.
-        return Response(body, media_type=PROBLEM_CONTENT_TYPE if failed else JSON_CONTENT_TYPE)
+        response = Response(body, media_type=PROBLEM_CONTENT_TYPE if failed else JSON_CONTENT_TYPE)
+        return counted(response, self._bodies, caller.name)
 
     async def results(self, caller: Caller, query: ListQuery) -> Response:
         """Return a page of the recent results that the caller may see.
@@ -156,8 +162,9 @@ class Gateway:
         """
         try:
             with self._admitted(caller):
-                async with self._listings:
-                    return query.response(await self._outcomes.page(query.selection(caller), query.limit))
+                async with self._bodies.making(caller.name, self._listings, self.options.timeout_s):
+                    page = await self._outcomes.page(query.selection(caller), query.limit)
+                    return counted(query.response(page), self._bodies, caller.name)
         except HeimdallError as error:
             raise of_client(error) from None
 

@@ -2,8 +2,9 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import Any, Final
@@ -47,8 +48,11 @@ from heimdall_apps.gateway.uploads import MULTIPART, Form, read_files, read_form
 TRACE_HEADERS: Final = ("traceparent", "tracestate")
 """The W3C Trace Context headers, which are forwarded so that the worker continues the trace."""
 _LONGEST_TRACE_HEADER: Final = 512
-_READING: Final = ThreadPoolExecutor(2, "files")
-"""Thread pool that parses uploads and large JSON bodies. It has two threads, since each may need 400 MiB."""
+CONVERSIONS_AT_ONCE: Final = 2
+"""Uploads and large JSON bodies that are parsed at a time. Each may need 400 MiB."""
+_READING: Final = ThreadPoolExecutor(CONVERSIONS_AT_ONCE, "files")
+_PARSED_PER_BYTE: Final = 12
+"""Memory of an upload's parsed receivers, for each byte of the SigMF metadata that describes them."""
 
 
 @dataclass(slots=True)
@@ -60,7 +64,9 @@ class Submission:
         batch: whether the request must be a batch job.
         model_rate: returns the served model's sample rate, or None if the model accepts any rate.
         timeout_s: how long the gateway will wait for the upload's turn, and then for the reply.
-        upload: the recording read from uploaded files, if any. It is set by `job`.
+        conversions: the gateway's slots for parsing uploads and large JSON bodies.
+        upload: what was read from uploaded files, if any, without the samples. It is set by `job`.
+        kept_bytes: the memory that the request needs until its reply, without the job's body. It is set by `job`.
         left_s: what remains of `timeout_s` for the reply. It is set by `job`.
     """
 
@@ -70,23 +76,34 @@ class Submission:
     batch: bool
     model_rate: Callable[[], Awaitable[float | None]]
     timeout_s: float
+    conversions: asyncio.Semaphore
     upload: pipeline.Request | None = None
+    kept_bytes: int = 0
     left_s: float = 0.0
 
     async def job(self, body: Body) -> JobMessage:
-        """Read the body, and make the job.
+        """Read the body, and make the job, which then counts in its place.
 
         Raises:
             GatewayProblem, CaptureError, JobError: the request is not valid.
             ClientDisconnect: the client disconnected.
         """
+        job = await self._job(body)
+        metadata_bytes = len(str(job.headers.get("sigmf", "")))
+        self.kept_bytes = metadata_bytes * (1 + _PARSED_PER_BYTE if self.upload else 1)
+        body.replace(len(job.body) + self.kept_bytes)
+        return job
+
+    async def _job(self, body: Body) -> JobMessage:
         content_type = self.request.headers.get("content-type", "")
         kind = content_type.partition(";")[0].strip().lower()
         if kind == JSON_CONTENT_TYPE:
             self.query.refuse_those_of_files()
-            return await self._from_json(await self._read(body))
+            content = await self._read(body)
+            async with self._converting(body) if len(content) > MAX_JSON_BODY_BYTES else nullcontext():
+                return await self._from_json(content)
         if kind == MULTIPART:
-            return await self._from_form(read_form(content_type, await self._read(body)))
+            return await self._from_form(read_form(content_type, await self._read(body)), body)
         given = kind[:100] or "without a Content-Type"
         raise GatewayProblem(
             "unsupported_media_type", f"the body is {given}; it must be {JSON_CONTENT_TYPE} or {MULTIPART}"
@@ -101,8 +118,17 @@ class Submission:
 
     async def _read(self, body: Body) -> bytes:
         content = await body.read()
-        self.left_s = max(self.timeout_s - body.waited_s, MIN_TIMEOUT_S)
+        self._deduct_wait(body)
         return content
+
+    @asynccontextmanager
+    async def _converting(self, body: Body) -> AsyncIterator[None]:
+        async with body.converting(self.conversions):
+            self._deduct_wait(body)
+            yield
+
+    def _deduct_wait(self, body: Body) -> None:
+        self.left_s = max(self.timeout_s - body.waited_s, MIN_TIMEOUT_S)
 
     async def _from_json(self, body: bytes) -> JobMessage:
         long = len(body) > MAX_JSON_BODY_BYTES
@@ -151,12 +177,13 @@ class Submission:
             body = _json_text(document, "the body")
         return body, headers
 
-    async def _from_form(self, form: Form) -> JobMessage:
+    async def _from_form(self, form: Form, body: Body) -> JobMessage:
         if set(form) == {"metadata", "dataset"}:
             self.query.refuse_those_of_files()
             return self._from_sigmf(form["metadata"][-1].content, form["dataset"][-1].content)
         if set(form) in ({"file"}, {"file", "receivers"}):
-            return await _in_thread(self._from_files, form)
+            async with self._converting(body):
+                return await _in_thread(self._from_files, form)
         raise GatewayProblem(
             "malformed_request",
             "the form has the wrong parts: send either `metadata` and `dataset`, or one or more `file` parts and "
@@ -190,7 +217,9 @@ class Submission:
             )
         capture = replace(capture, transmitter=self.query.transmitter or capture.transmitter)
         (self.upload,) = pipeline.before_transport([replace(loaded, capture=capture)], {})
-        return self._from_capture(job_of(self.upload.transmission))
+        job = self._from_capture(job_of(self.upload.transmission))
+        self.upload = _without_samples(self.upload)
+        return job
 
     def _from_capture(self, capture: Job, **headers: Any) -> JobMessage:
         job = make_job(capture, user_id=None)
@@ -264,6 +293,15 @@ class Submission:
                 "gateway with --tokens",
             )
         return {"truth": NO_TRUTH} if content_type == SIGMF_CONTENT_TYPE else {}
+
+
+def _without_samples(upload: pipeline.Request) -> pipeline.Request:
+    """Return what is needed to complete an upload's reply. A capture cannot be empty, so it gets one zero sample."""
+    capture = upload.transmission.job
+    assert isinstance(capture, Capture)
+    samples = np.zeros((capture.num_channels, 1), np.complex64)
+    described = replace(capture, samples=samples, datatype="cf32_le", channels=None, windows=(), description={})
+    return upload._replace(transmission=replace(upload.transmission, job=described))
 
 
 async def _in_thread[Value](function: Callable[..., Value], *arguments: Any) -> Value:

@@ -3,6 +3,8 @@
 import asyncio
 import io
 import json
+import re
+import tracemalloc
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
@@ -12,6 +14,7 @@ import aio_pika
 import httpx
 import numpy as np
 import pytest
+from redis.asyncio import Redis
 
 from heimdall.inference.builtin import BUILTIN
 from heimdall.wire.events import EXCHANGE
@@ -540,3 +543,58 @@ async def test_burst_beyond_the_memory_for_bodies_is_queued_and_answered(own_sta
         await until(are_all_queued)
         await command(jobs, command="resume")
         assert {answer.status_code for answer in await calls} == {200}
+
+
+async def test_waiting_upload_keeps_no_samples_beyond_its_counted_job(own_station: Station) -> None:
+    """8-bit files become a job of four times their size. Memory that is not counted stays far below that."""
+    own_station.worker()
+    gateway = Gateway(GatewayOptions(own_station.amqp_url, own_station.redis_url, timeout_s=60))
+    http = httpx.AsyncClient(transport=httpx.ASGITransport(make_app(gateway)), base_url="http://localhost")
+    content, count = np.random.default_rng(0).normal(127, 20, 200_000).astype("u1").tobytes(), 10
+    files = [("file", (f"{name}.cu8", content)) for name in "ab"]
+    query = {"sample_rate": "48k", "capture_time": "2025-06-01T12:00:00Z", "rx": ["a=45.0,7.5", "b=45.0,7.6"]}
+    jobs_bytes = count * len(files) * 4 * len(content)
+    async with gateway.running(), http, publisher(own_station.amqp_url) as jobs:
+
+        async def are_all_queued() -> bool:
+            return await jobs.queue_counts() == count
+
+        await http.post(PREDICT, files=files, params=query)  # For the imports.
+        await command(jobs, command="drain")
+        tracemalloc.start()
+        try:
+            calls = asyncio.gather(*(http.post(PREDICT, files=files, params=query) for _ in range(count)))
+            await until(are_all_queued)
+            used_bytes, held_bytes = tracemalloc.get_traced_memory()[0], gateway._bodies.held
+        finally:
+            tracemalloc.stop()
+        await command(jobs, command="resume")
+        await calls
+    assert held_bytes > jobs_bytes
+    assert used_bytes - held_bytes < jobs_bytes / 2
+    assert gateway._bodies.held == 0
+
+
+async def test_unread_page_counts_until_its_caller_has_read_it(own_station: Station) -> None:
+    """The page is larger than what the kernel buffers. Without the count, each connection could hold one."""
+    own_station.worker()
+    job_ids, body = [f"large-{number}" for number in range(20)], json.dumps({"text": "x" * 1_000_000})
+    async with Redis.from_url(own_station.redis_url) as redis:
+        await redis.mset({f"heimdall:result:{job_id}": body for job_id in job_ids})
+        await redis.zadd("heimdall:recent:{1}:all", {job_id: at for at, job_id in enumerate(job_ids)})
+    with running_gateway(own_station) as gateway:
+        async with gateway.client() as http:
+
+            async def held_bytes() -> float:
+                return float(re.search(r"^\S*held_bytes (\S+)", (await http.get("/metrics")).text, re.MULTILINE)[1])
+
+            async def holds_nothing() -> bool:
+                return await held_bytes() == 0
+
+            async with http.stream("GET", "/api/v1/results") as unread:
+                assert await held_bytes() > len(job_ids) * len(body)
+                assert len(json.loads(await unread.aread())["results"]) == len(job_ids)
+            await until(holds_nothing)
+            async with http.stream("GET", "/api/v1/results"):
+                assert not await holds_nothing()
+            await until(holds_nothing)

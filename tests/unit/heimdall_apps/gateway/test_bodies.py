@@ -92,3 +92,29 @@ async def test_spare_bodies_are_kept_until_their_room_is_needed():
             bodies.keep_spare(body, lambda number=number: dropped.append(number))
         assert (dropped, bodies.held) == ([0, 1], 80)
     assert bodies.held == 0
+
+
+async def test_nothing_more_is_made_while_a_callers_quota_is_exceeded():
+    """The second body waits until the job that the first has become is confirmed. Other callers get the slot."""
+    bodies, slots = Bodies(SMALL), asyncio.Semaphore(1)
+
+    async def convert(body, size):
+        async with body.converting(slots):
+            body.replace(size)
+
+    with ExitStack() as requests:
+        callers = ("mallory", "mallory", "alice")
+        first, second, other = (requests.enter_context(bodies.reading(request(15), name, 60)) for name in callers)
+        for body in (first, second, other):
+            await body.read()
+        await convert(first, 60)
+        waiting = asyncio.create_task(convert(second, 30))
+        with pytest.raises(GatewayProblem, match="your quota"):
+            async with bodies.making("mallory", slots, 0.01):
+                pass
+        await convert(other, 10)
+        assert (bodies.held, waiting.done()) == (60 + 15 + 10, False)
+        bodies.keep_spare(first, lambda: None, kept_bytes=5)
+        await waiting
+        assert bodies.held == 60 + 30 + 10
+    assert bodies.held == 0

@@ -70,3 +70,12 @@ async def test_event_hub_stops_even_if_its_cancellation_is_swallowed(monkeypatch
     running.cancel()
     done, _ = await asyncio.wait({running}, timeout=5)
     assert done
+
+
+async def test_listener_that_does_not_read_holds_no_old_event() -> None:
+    """Otherwise, slow listeners of different sessions would each hold a full queue of their own."""
+    slow, idle = Listener(CALLER, "van"), Listener(CALLER, "boat")
+    assert slow.offer(events.SentEvent("a/0", "van", None, b"frame"))
+    other = events.SentEvent("b/0", "car", None, b"frame")
+    assert all(listener.offer(other) for _ in range(events._WAITING) for listener in (slow, idle))
+    assert (slow.offer(other), idle.offer(other)) == (False, True)

@@ -1,5 +1,7 @@
 """Plots of an evaluation: errors, calibration, and a map of fixes with their ellipses."""
 
+import re
+import struct
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -24,7 +26,15 @@ _RING: Final = np.linspace(0.0, 2.0 * np.pi, 73)
 _ELLIPSE: Final = 0.9
 _MAX_DRAWN: Final = 200
 """Maximum number of ellipses to draw, since more would hide each other. They are sampled evenly from all scenes."""
-_FILES: Final = ("errors.png", "pit.png", "error-map.png", "ellipse-map.png")
+_DPI: Final = 100
+_CHART_INCHES: Final = (7, 4.2)
+_MAP_INCHES: Final = (8, 7.5)
+_FILES: Final = {
+    "errors.png": _CHART_INCHES,
+    "pit.png": _CHART_INCHES,
+    "error-map.png": _MAP_INCHES,
+    "ellipse-map.png": _MAP_INCHES,
+}
 _SOFTWARE: Final = "Heimdall"
 """Marks the files, in PNG's text field of that name."""
 
@@ -33,11 +43,36 @@ class PlotsUnavailable(HeimdallError):
     """The plotting library is not installed."""
 
 
-def foreign_plots(directory: Path) -> list[str]:
-    """Return the names of the files that `draw_all` would replace, although they are not marked as its own."""
+def foreign_plots(directory: Path, *, has_report: bool) -> list[str]:
+    """Return the names of the files that `draw_all` would replace, although they are not its own.
+
+    Args:
+        has_report: whether the directory holds an evaluation's report.
+    """
     if find_spec("matplotlib") is None:
         return []
-    return [name for name in _FILES if holds_something_else(directory / name, f"Software\0{_SOFTWARE}".encode())]
+    return [name for name in _FILES if _is_foreign(directory / name, has_report=has_report)]
+
+
+def remove_plots(directory: Path, *, has_report: bool) -> None:
+    """Delete the plots of an earlier evaluation, and no other file.
+
+    Raises:
+        CaptureError: a file cannot be deleted.
+    """
+    for path in (directory / name for name in _FILES):
+        try:
+            if path.is_file() and not _is_foreign(path, has_report=has_report):
+                path.unlink()
+        except OSError as error:
+            raise CaptureError(f"--out {path}: {error.strerror}") from None
+
+
+def _is_foreign(path: Path, *, has_report: bool) -> bool:
+    """Plots of 0.10.0 and earlier have no mark. Beside a report, their library and their exact size tell them."""
+    size = struct.pack(">II", *(round(_DPI * inches) for inches in _FILES[path.name]))
+    marked, unmarked = f"Software\0{_SOFTWARE}".encode(), b"IHDR" + re.escape(size) + b"(?s:.*)Software\0Matplotlib"
+    return holds_something_else(path, marked + b"|" + unmarked if has_report else marked)
 
 
 def draw_all(evaluation: Evaluation, directory: Path) -> list[Path]:
@@ -73,14 +108,14 @@ def _figure(width: float, height: float) -> tuple[Figure, Axes]:
 
 def _save(figure: Figure, path: Path) -> Path:
     try:
-        figure.savefig(path, dpi=100, metadata={"Software": _SOFTWARE})
+        figure.savefig(path, dpi=_DPI, metadata={"Software": _SOFTWARE})
     except OSError as error:
         raise CaptureError(f"--out {path}: {error.strerror}") from None
     return path
 
 
 def _errors(evaluation: Evaluation) -> Figure:
-    figure, axes = _figure(7, 4.2)
+    figure, axes = _figure(*_CHART_INCHES)
     error_m = np.sort(evaluation.scores.error_m)
     axes.plot(error_m, np.arange(1, error_m.size + 1) / error_m.size, color=_FIX, linewidth=2)
     for name, share in (("median_m", 0.5), ("p90_m", 0.9)):
@@ -95,7 +130,7 @@ def _errors(evaluation: Evaluation) -> Figure:
 
 
 def _pit(evaluation: Evaluation) -> Figure:
-    figure, axes = _figure(7, 4.2)
+    figure, axes = _figure(*_CHART_INCHES)
     pit = evaluation.scores.pit
     counts, edges = np.histogram(pit, _PIT_BINS, (0.0, 1.0))
     axes.bar(edges[:-1], counts * _PIT_BINS / pit.size, np.diff(edges), align="edge", color=_FIX, alpha=0.75)
@@ -106,7 +141,7 @@ def _pit(evaluation: Evaluation) -> Figure:
 
 
 def _error_map(evaluation: Evaluation) -> Figure:
-    figure, axes = _figure(8, 7.5)
+    figure, axes = _figure(*_MAP_INCHES)
     truth, fix = _places(evaluation)
     error_m = evaluation.scores.error_m
     _draw_lines(axes, np.stack([truth, fix], axis=1), _FIX, 0.4)
@@ -118,7 +153,7 @@ def _error_map(evaluation: Evaluation) -> Figure:
 
 
 def _ellipse_map(evaluation: Evaluation) -> Figure:
-    figure, axes = _figure(8, 7.5)
+    figure, axes = _figure(*_MAP_INCHES)
     truth, fix = _places(evaluation)
     held = evaluation.scores.covered(_ELLIPSE)
     chosen = np.unique(np.linspace(0, len(fix) - 1, min(len(fix), _MAX_DRAWN)).round().astype(int))

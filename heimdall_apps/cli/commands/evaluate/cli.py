@@ -18,9 +18,9 @@ from heimdall.errors.message import for_command
 from heimdall.evaluation.gate import Gate, parse_gate
 from heimdall.evaluation.labels import Labelled, find_labelled
 from heimdall.evaluation.locate import ask_all
-from heimdall.evaluation.plots import PlotsUnavailable, draw_all, foreign_plots
+from heimdall.evaluation.plots import PlotsUnavailable, draw_all, foreign_plots, remove_plots
 from heimdall.evaluation.report import METRICS, Evaluation, as_document, evaluate, read_report, write_report
-from heimdall.evaluation.scenes import Scene
+from heimdall.evaluation.scenes import LocatedScene, Scene
 from heimdall_apps.cli.commands.evaluate.model_choice import EvaluatedModel
 from heimdall_apps.cli.console.exits import ExitCode, command_app, reporting_errors
 from heimdall_apps.cli.console.messages import progress_bar, silence_amqp, stderr, stdout
@@ -123,14 +123,19 @@ def _create_output_folder(out: Path | None) -> None:
     refusal = f"--out {out}: choose another folder, because this would overwrite"
     try:
         out.mkdir(parents=True, exist_ok=True)
-        if (report := out / REPORT).is_file() and report.stat().st_size:
-            read_report(report)
+        has_report = _scenes_in(out) is not None
     except OSError as error:
         raise CaptureError(f"--out {out}: {error.strerror}") from None
     except CaptureError as error:
         raise CaptureError(f"{refusal} {error}") from None
-    if foreign := foreign_plots(out):
-        raise CaptureError(f"{refusal} {', '.join(foreign)}, which no evaluation wrote")
+    if foreign := foreign_plots(out, has_report=has_report):
+        raise CaptureError(f"{refusal} {', '.join(foreign)}, which an evaluation has not marked as its own")
+
+
+def _scenes_in(out: Path) -> list[Scene] | None:
+    """Return the scenes of the report in a folder, or None if it has no report."""
+    report = out / REPORT
+    return read_report(report) if report.is_file() and report.stat().st_size else None
 
 
 def _ask(  # noqa: PLR0913 - the command's options
@@ -174,7 +179,12 @@ def _print_versions(evaluation: Evaluation, messages: Console) -> None:
 
 
 def _write(evaluation: Evaluation, datasets: list[str], out: Path, messages: Console) -> None:
+    earlier = _scenes_in(out)
+    if not evaluation.located and any(isinstance(scene, LocatedScene) for scene in earlier or ()):
+        messages.print(f"nothing was located, so {out} keeps its earlier report and plots", style="yellow")
+        return
     write_report(evaluation, datasets, out / REPORT)
+    remove_plots(out, has_report=earlier is not None)
     written = [out / REPORT]
     try:
         written += draw_all(evaluation, out)

@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 from aio_pika.abc import AbstractIncomingMessage
 from click.testing import Result
+from matplotlib.figure import Figure
 from typer.testing import CliRunner
 
 from examples.powder.__main__ import main
@@ -126,6 +127,41 @@ async def test_picture_of_another_program_is_not_overwritten(evaluate: Evaluate,
     ran = await evaluate(dataset, "--out", out)
     assert (ran.exit_code, "would overwrite errors.png, which" in " ".join(ran.output.split())) == (2, True)
     assert (out / "errors.png").read_bytes() == b"my own figure"
+
+
+@pytest.fixture
+def reports(tmp_path: Path) -> tuple[Path, Path]:
+    """Return a report with fixes, and one without any."""
+    fix = result("job", position={"latitude": TURIN[1] + NORTH_DEG, "longitude": TURIN[0]})
+    label = Label(Point(coordinates=(TURIN[0], TURIN[1])), None)
+    write_report(score([located("drive", 0, label, fix, fix.model)] * 4), ["drives"], tmp_path / "good.json")
+    write_report(score([]), ["drives"], tmp_path / "empty.json")
+    return tmp_path / "good.json", tmp_path / "empty.json"
+
+
+async def test_run_without_a_fix_keeps_a_good_report_and_leaves_no_stale_plot(
+    evaluate: Evaluate, reports: tuple[Path, Path], tmp_path: Path
+) -> None:
+    """Plots stay only beside the report that they show."""
+    (good, empty), out = reports, tmp_path / "out"
+    await evaluate(good, "--out", out)
+    before = {path: path.read_bytes() for path in out.iterdir()}
+    assert "keeps its earlier report" in (await evaluate(empty, "--out", out)).output
+    assert {path: path.read_bytes() for path in out.iterdir()} == before
+    (out / "report.json").unlink()
+    await evaluate(empty, "--out", out)
+    assert [path.name for path in out.iterdir()] == ["report.json"]
+
+
+@pytest.mark.parametrize(("inches", "exit_code"), [((7, 4.2), 0), ((6.4, 4.8), 2)])
+async def test_unmarked_plot_of_an_earlier_release_is_replaced(
+    evaluate: Evaluate, reports: tuple[Path, Path], tmp_path: Path, inches: tuple[float, float], exit_code: int
+) -> None:
+    """A user's own figure of another size is not."""
+    shutil.copy(reports[0], tmp_path / "report.json")
+    Figure(figsize=inches).savefig(tmp_path / "errors.png", dpi=100)
+    assert (await evaluate(reports[0], "--out", tmp_path)).exit_code == exit_code
+    assert (b"Software\0Heimdall" in (tmp_path / "errors.png").read_bytes()) == (exit_code == 0)
 
 
 async def test_saved_reports_are_re_evaluated_without_a_broker(evaluate: Evaluate, tmp_path: Path) -> None:

@@ -25,7 +25,8 @@ from heimdall_apps.stack.errors import AlreadyRunning, LocalStackError, NotContr
 from heimdall_apps.stack.foreign_registry import ForeignRegistry, note_on_ignored_registry, wait_for_a_version
 from heimdall_apps.stack.kept.folder import keep_previous, open_folder, write_private
 from heimdall_apps.stack.kept.ownership import refuse_foreign
-from heimdall_apps.stack.server import Home, Server
+from heimdall_apps.stack.policy import setting_policy
+from heimdall_apps.stack.server import Home
 from heimdall_apps.stack.service import WORKER, ServiceProcess, read_page
 from heimdall_apps.stack.source import Source
 from heimdall_apps.stack.stack import MODEL_NAME, Stack, contract_file
@@ -33,7 +34,6 @@ from heimdall_apps.stack.store import URL_VARIABLE as REDIS_VARIABLE
 from heimdall_apps.stack.store import redis
 from heimdall_apps.stack.up_state import LOCK, STATE
 from heimdall_apps.web.access import TOKEN_VARIABLE, link_to
-from worker.amqp.topology import SET_UNROUTED_POLICY
 from worker.config import Settings
 from worker.operate.processes.count import processes_beside_servers
 from worker.rollout.plan import PREVIOUS_TAG, PRODUCTION, Rollout, VersionRecord, plan_rollout
@@ -47,7 +47,7 @@ _LOCK_TIMEOUT_S: Final = 0.5
 A short wait is needed because other commands take the lock briefly to test whether `heimdall up` is running.
 """
 _STAYS_UP_S: Final = 60.0
-"""Minimum time between restarts of a server. A server that dies again sooner is not restarted, to avoid a loop."""
+"""Minimum time between restarts of one part. If it ends again sooner, it is not restarted, to avoid a loop."""
 _REDIS_MEMORY: Final = "1gb"
 """Redis's limit. It holds some 200,000 results, and leaves a laptop room for everything else."""
 _FREE: Final = {"disk": "disk space", "memory": "memory"}
@@ -83,14 +83,17 @@ class Installation:
         )
 
     def check(self) -> None:
-        """Restart Redis or RabbitMQ if it has exited, and report changes in the broker's resource alarms.
+        """Restart any server or service that has exited, and report changes in the broker's resource alarms.
 
         Raises:
-            LocalStackError: a service has ended, or a server does not stay up.
+            LocalStackError: a server or a service does not stay up.
         """
         for name, server in (("Redis", self.stack.store), ("RabbitMQ", self.stack.broker)):
             if not server.running:
-                self._restart(name, server)
+                home = self.stack.directory / name.lower()
+                where = f"; its log is in the folder {home}, or in one of its subfolders"
+                with self._restarting(name, where if any(home.rglob("*.log")) else ""):
+                    server.start()
         for resource, raised in self.stack.broker.alarm_changes():
             alarm = f"RabbitMQ's {resource} alarm"
             self.tell(
@@ -101,17 +104,17 @@ class Installation:
         for name, service in self.services.items():
             if not service.running:
                 tail = "\n".join(service.log_text().splitlines()[-20:])
-                raise LocalStackError(f"the {name} ended with code {service.returncode}; see {service.log}\n{tail}")
+                with self._restarting(f"the {name}", f", with code {service.returncode}; see {service.log}\n{tail}"):
+                    service.start()
+                    service.wait_listening()  # To be ready, it needs the servers, which nobody restarts meanwhile.
 
-    def _restart(self, name: str, server: Server) -> None:
+    @contextmanager
+    def _restarting(self, name: str, details: str) -> Iterator[None]:
+        """Announce the restart that the block makes. If the last one was a moment ago, raise an error instead."""
         if time.monotonic() < self._restarted_at.get(name, -math.inf) + _STAYS_UP_S:
-            home = self.stack.directory / name.lower()
-            where = (
-                f"; its log is in the folder {home}, or in one of its subfolders" if any(home.rglob("*.log")) else ""
-            )
-            raise LocalStackError(f"{name} has stopped twice within {_STAYS_UP_S:g} s{where}")
+            raise LocalStackError(f"{name} has stopped twice within {_STAYS_UP_S:g} s{details}")
         self.tell(f"{name} has stopped, and is being restarted")
-        server.start()
+        yield
         self._restarted_at[name] = time.monotonic()
         self.tell(f"{name} is running again")
 
@@ -161,7 +164,7 @@ def running(
         with suppress(NotControllable):  # A broker that is given by its URL is somebody else's to configure.
             if began_without_password:
                 broker.set_password(password)
-            broker.ctl(*SET_UNROUTED_POLICY)
+        await_policy = exits.enter_context(setting_policy(broker, say))
         if note := asyncio.run(priority_note(broker.url)):
             say(f"note: {note}; `--servers conda-forge` downloads RabbitMQ 4")
         stack = Stack(broker, store, data, model if isinstance(model, ForeignRegistry) else None)
@@ -169,6 +172,7 @@ def running(
         say("starting the worker, the gateway and the map …")
         services = _start_services(stack, folder / "logs", ports, exits, say, token=token)
         installation = Installation(stack, services, _serving_version(services["worker"], version, say), token, say)
+        await_policy()
         _write_state(folder, installation)
         if paused_by is not None:
             say(f"note: the workers are paused ({paused_by}); jobs wait until you run `heimdall ctl resume`")

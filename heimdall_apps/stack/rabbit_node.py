@@ -4,6 +4,7 @@ import os
 import re
 import secrets
 import shutil
+import signal
 import socket
 import subprocess
 import tempfile
@@ -118,6 +119,7 @@ class RabbitNode(SignalledProcess):
         self._leases = {"amqp": PortLease.take(port)}
         self._leases |= {role: PortLease.take() for role in ("dist", "epmd", "http")}
         self._management = management
+        self._tools: set[subprocess.Popen[str]] = set()
         self._write_files(config)
         self._env = self._environment()
         epmd = ["epmd", "-address", LOOPBACK, "-port", str(self._leases["epmd"].port)]
@@ -159,25 +161,31 @@ class RabbitNode(SignalledProcess):
             LocalStackError: it failed or did not respond; the message contains its output.
         """
         command = [str(self._programs.scripts / argv[0]), *argv[1:]]
-        try:
-            done = subprocess.run(
-                command, env=self._env, check=False, capture_output=True, text=True, timeout=TOOL_TIMEOUT_S
-            )
-        except subprocess.TimeoutExpired:
-            raise LocalStackError(
-                f"{' '.join(argv)} gave no answer in {TOOL_TIMEOUT_S:g} s; is the node paused?"
-            ) from None
-        if done.returncode != 0:
-            raise LocalStackError(
-                f"{' '.join(argv)} ended with code {done.returncode}: {(done.stderr + done.stdout).strip()}"
-            )
-        return done.stdout
+        pipe = subprocess.PIPE
+        with subprocess.Popen(
+            command, env=self._env, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, text=True, process_group=0
+        ) as tool:
+            self._tools.add(tool)
+            try:
+                output, errors = tool.communicate(timeout=TOOL_TIMEOUT_S)
+            except subprocess.TimeoutExpired:
+                raise LocalStackError(
+                    f"{' '.join(argv)} gave no answer in {TOOL_TIMEOUT_S:g} s; is the node paused?"
+                ) from None
+            finally:
+                self._tools.discard(tool)
+                _kill_tool(tool)
+        if tool.returncode != 0:
+            raise LocalStackError(f"{' '.join(argv)} ended with code {tool.returncode}: {(errors + output).strip()}")
+        return output
 
     def close(self) -> None:
-        """Stop the node and epmd, and release the ports. May be called before `start`.
+        """Stop the node, its tools and epmd, and release the ports. May be called before `start`.
 
         A node whose data is deleted is killed, because a graceful shutdown takes up to six seconds.
         """
+        for tool in self._tools.copy():
+            _kill_tool(tool)
         self._process.stop(STOP_TIMEOUT_S if self._kept else 0)
         self._epmd.stop()
         for lease in self._leases.values():
@@ -212,6 +220,8 @@ class RabbitNode(SignalledProcess):
             "HOME": str(home),
             "ERL_EPMD_ADDRESS": LOOPBACK,
             "ERL_EPMD_PORT": port["epmd"],
+            # Otherwise, a slow tool starts an epmd of its own once ours has stopped, and that one stays for ever.
+            "ERL_FLAGS": "-start_epmd false",
             "ERL_CRASH_DUMP": os.devnull,
             "RABBITMQ_NODENAME": "heimdall@localhost" if self._kept else f"heimdall-{port['amqp']}@localhost",
             "RABBITMQ_NODE_PORT": port["amqp"],
@@ -232,3 +242,10 @@ class RabbitNode(SignalledProcess):
             "RABBITMQ_SERVER_START_ARGS": "-noinput +B i",
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1} " + SOCKET_ARGUMENTS,
         }
+
+
+def _kill_tool(tool: subprocess.Popen[str]) -> None:
+    """Kill a tool that is still running, and the processes that its script has started."""
+    if tool.returncode is None:
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(tool.pid, signal.SIGKILL)

@@ -85,6 +85,11 @@ class ServiceProcess(SignalledProcess):
         url = self.http_url + path
         self._process.wait_ready(lambda: read_page(url)[0] == http.HTTPStatus.OK, timeout, f"200 from {url}")
 
+    def wait_listening(self) -> None:
+        """Wait until the HTTP server gives any response. Raises as `wait_ready` does."""
+        url = f"{self.http_url}/health/ready"
+        self._process.wait_ready(lambda: read_page(url)[0] != 0, READY_TIMEOUT_S, f"a response from {url}")
+
     def terminate(self) -> None:
         """Send SIGTERM, and return immediately."""
         self.resume()

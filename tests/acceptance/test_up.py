@@ -145,6 +145,17 @@ def test_up_command_recovers_from_paused_workers_a_power_cut_and_server_crashes(
         assert heimdall(folder, "locate", SCENE, "--timeout", "300").returncode == 0
 
 
+def test_up_command_restarts_a_service_that_ends(tmp_path):
+    """Each comes back at its address, and with its token."""
+    with heimdall_up(tmp_path, "--temporary") as up:
+        for child in psutil.Process(up.pid).children():
+            if {"map", "gateway", "worker"} & set(child.cmdline()):
+                child.terminate()
+        wait_until(lambda: up.log.read_text().count("is running again") == 3, "three restarts", timeout=600)
+        assert httpx.get(pages(up)["map"].partition("/?")[0].partition("/#")[0], trust_env=False).status_code < 500
+        wait_until(lambda: of_gateway(up, "/model/info").status_code == 200, "the model", timeout=600)
+
+
 def test_up_command_names_the_version_that_serves_if_production_cannot_be_loaded(tmp_path):
     """A version that was added with MLflow alone has no files, so the worker falls back."""
     with heimdall_up(tmp_path, "--model", str(TORINO_MODEL)) as up:

@@ -2,6 +2,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlsplit, urlunsplit
 
@@ -147,3 +148,12 @@ def test_stack_can_restart_its_broker_and_cleans_up_on_exit() -> None:
     assert not directory.exists()
     for pid in pids:
         assert not Path(f"/proc/{pid}").exists()
+
+
+@pytest.mark.usefixtures("installed")
+def test_tool_that_outlasts_the_nodes_epmd_starts_no_other() -> None:
+    """Erlang would start one as a daemon, which nobody stops."""
+    with closing(rabbit_node.RabbitNode(management=False, config={}, answers=lambda *_: True)) as node:
+        with pytest.raises(LocalStackError, match="ended with code"):
+            node.execute(["rabbitmqctl", "status"])
+        assert not node._epmd_listens()

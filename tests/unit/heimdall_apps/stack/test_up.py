@@ -16,10 +16,11 @@ from heimdall.inference.model.files import file_digest
 from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
 from heimdall_apps.cli.main import app
 from heimdall_apps.demo import TORINO_MODEL
-from heimdall_apps.stack import installation, up_state
+from heimdall_apps.stack import installation, policy, up_state
 from heimdall_apps.stack.errors import LocalStackError
 from heimdall_apps.stack.foreign_registry import note_on_ignored_registry
 from heimdall_apps.stack.stack import Stack, contract_file
+from tests.support.waiting import wait_until
 from tests.support.worlds import copied_registry
 from worker.rollout.registry.client import Registry
 
@@ -156,6 +157,26 @@ def test_dead_server_is_restarted_once_and_alarms_are_reported(tmp_path):
     with pytest.raises(LocalStackError, match="Redis has stopped twice"):
         running.check()
     store.start.assert_called_once_with()
+
+
+def test_service_that_ends_twice_stops_the_installation_with_its_log(tmp_path):
+    """The first time, it is restarted."""
+    live_map = Mock(running=False, returncode=3, log_text=lambda: "no port left")
+    stack = Stack(Mock(alarm_changes=list), Mock(), tmp_path)
+    running = installation.Installation(stack, {"map": live_map}, "1", "token", lambda _: None)
+    running.check()
+    with pytest.raises(LocalStackError, match=r"(?s)the map has stopped twice.*code 3.*no port left"):
+        running.check()
+    live_map.start.assert_called_once_with()
+
+
+def test_policy_that_times_out_is_noted_once_and_tried_again(monkeypatch):
+    """The start goes on meanwhile."""
+    monkeypatch.setattr(policy, "_RETRY_S", 0)
+    told, broker = [], Mock(ctl=Mock(side_effect=[LocalStackError("no answer")] * 2 + [""]))
+    with policy.setting_policy(broker, told.append):
+        wait_until(lambda: broker.ctl.call_count == 3, "the third attempt")
+    assert [note.endswith("no answer") for note in told] == [True]
 
 
 def test_served_model_persists_and_the_builtin_model_is_upgraded(registry_file, tmp_path, monkeypatch):

@@ -12,6 +12,7 @@ from aio_pika.exceptions import AMQPError
 
 from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError
 from heimdall.infra.whole_files import write_whole
+from heimdall.wire.problems import Reason
 from heimdall_apps.cli.commands.dead import actions, view
 from heimdall_apps.cli.commands.dead import explain as dead_explain
 from heimdall_apps.cli.commands.dead import options as o
@@ -34,16 +35,17 @@ app = command_app(
 
 
 @app.command("list")
-def list_(
+def list_(  # noqa: PLR0913 - a command's options
     *,
     code: o.Codes = None,
+    reason: o.Reasons = None,
     since: o.Since = None,
     limit: o.Limit = o.DEFAULT_LIMIT,
     url: o.Url = o.DEFAULT_URL,
     json: o.AsJson = False,
 ) -> None:
     """List failed jobs and why they failed."""
-    matches = _run(actions.find(url, _check_codes(o.selection(None, code, since), url), limit))
+    matches = _run(actions.find(url, _checked(o.selection(None, code, reason, since), url), limit))
     _warn_of_newer(matches.letters)
     if json:
         _print_json(matches.document())
@@ -78,6 +80,7 @@ def replay(  # noqa: PLR0913 - a command's options
     jobs: o.Jobs = None,
     *,
     code: o.Codes = None,
+    reason: o.Reasons = None,
     since: o.Since = None,
     everything: o.All = False,
     limit: o.Limit = o.DEFAULT_LIMIT,
@@ -88,7 +91,7 @@ def replay(  # noqa: PLR0913 - a command's options
     json: o.AsJson = False,
 ) -> None:
     """Publish failed jobs again. Deletes their stored errors, but never a stored result."""
-    selected = _check_codes(o.deliberate(o.selection(jobs, code, since), everything=everything), url)
+    selected = _checked(o.deliberate(o.selection(jobs, code, reason, since), everything=everything), url)
     done = _run(actions.replay(url, redis_url, selected, limit, new_id=new_id, routing_key=routing_key))
     if json:
         _print_json(actions.replay_document(done))
@@ -102,6 +105,7 @@ def drop(  # noqa: PLR0913 - a command's options
     jobs: o.Jobs = None,
     *,
     code: o.Codes = None,
+    reason: o.Reasons = None,
     since: o.Since = None,
     everything: o.All = False,
     limit: o.Limit = o.DEFAULT_LIMIT,
@@ -110,7 +114,7 @@ def drop(  # noqa: PLR0913 - a command's options
     json: o.AsJson = False,
 ) -> None:
     """Delete dead letters permanently. Outcomes stored in Redis are kept."""
-    selected = _check_codes(o.deliberate(o.selection(jobs, code, since), everything=everything), url)
+    selected = _checked(o.deliberate(o.selection(jobs, code, reason, since), everything=everything), url)
 
     async def agree(found: actions.Matches) -> bool:
         if not json:
@@ -166,20 +170,31 @@ def _letters_of(job: str, url: str) -> list[tuple[Letter, bytes]]:
     return letters
 
 
-def _check_codes(selected: Selection, url: str) -> Selection:
-    """Check the filter's error codes for typos, and return the filter.
+def _checked(selected: Selection, url: str) -> Selection:
+    """Check the filter's error codes and reasons for typos, and return the filter.
 
-    A code is rejected if this release does not know it and no dead letter has it.
+    One is rejected if this release does not know it and no dead letter has it, as that of a newer worker may.
     """
-    if unknown := selected.codes.difference(CODES):
-        silence_amqp()
-        with suppress(HeimdallError, AMQPError):  # A newer worker may have written it.
-            found = asyncio.run(actions.find(url, Selection(codes=unknown), MAX_LETTERS))
-            unknown -= {letter.code for letter in found.letters}
-    if unknown:
-        message = f"no dead letter has the code {min(unknown)!r:.40}. The codes are {', '.join(CODES)}"
-        raise typer.BadParameter(message, param_hint="--code")
+    if codes := selected.codes.difference(CODES):
+        codes -= {letter.code for letter in _found(Selection(codes=codes), url)}
+    if reasons := selected.reasons.difference(Reason):
+        reasons -= {letter.problem_reason for letter in _found(Selection(reasons=reasons), url)}
+    if codes:
+        code = min(codes)
+        advice = f"It is a reason: give --reason {code}" if code in Reason else f"The codes are {', '.join(CODES)}"
+        raise typer.BadParameter(f"no dead letter has the code {code!r:.40}. {advice}", param_hint="--code")
+    if reasons:
+        message = f"no dead letter has the reason {min(reasons)!r:.40}. The reasons are {', '.join(Reason)}"
+        raise typer.BadParameter(message, param_hint="--reason")
     return selected
+
+
+def _found(selection: Selection, url: str) -> Sequence[Letter]:
+    """Return the selected dead letters, or none if the broker does not answer."""
+    silence_amqp()
+    with suppress(HeimdallError, AMQPError):
+        return asyncio.run(actions.find(url, selection, MAX_LETTERS)).letters
+    return ()
 
 
 def _warn_of_newer(letters: Sequence[Letter]) -> None:

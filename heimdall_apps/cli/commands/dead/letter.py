@@ -312,21 +312,25 @@ class Selection:
 
     Attributes:
         since_ns: Unix time in nanoseconds; letters without a time of failure never match.
+        reasons: values of `Letter.problem_reason`.
     """
 
     jobs: frozenset[str] = frozenset()
     codes: frozenset[str] = frozenset()
     since_ns: int | None = None
+    reasons: frozenset[str] = frozenset()
 
     @property
     def everything(self) -> bool:
         """Whether the filter has no conditions, and so matches every dead letter."""
-        return not (self.jobs or self.codes or self.since_ns is not None)
+        return not (self.jobs or self.codes or self.reasons or self.since_ns is not None)
 
     def __contains__(self, letter: Letter) -> bool:
         if self.jobs and letter.job_id not in self.jobs:
             return False
         if self.codes and letter.code not in self.codes:
+            return False
+        if self.reasons and letter.problem_reason not in self.reasons:
             return False
         return self.since_ns is None or (letter.failed_ns is not None and letter.failed_ns >= self.since_ns)
 

@@ -32,6 +32,14 @@ Codes = Annotated[
     list[str] | None,
     _which("--code CODE", "Select the dead letters with this error code. Repeatable."),
 ]
+Reasons = Annotated[
+    list[str] | None,
+    _which(
+        "--reason REASON",
+        "Select the dead letters with this reason, such as quota_exceeded, which `list` shows after the code. "
+        "Repeatable.",
+    ),
+]
 Since = Annotated[
     str | None,
     _which(
@@ -63,10 +71,14 @@ TryVersion = Annotated[
 ]
 
 
-def selection(jobs: Sequence[str] | None, codes: Sequence[str] | None, when: str | None) -> Selection:
+def selection(
+    jobs: Sequence[str] | None, codes: Sequence[str] | None, reasons: Sequence[str] | None, when: str | None
+) -> Selection:
     """Build the filter from the options."""
     try:
-        return Selection(frozenset(jobs or ()), frozenset(codes or ()), since(when) if when else None)
+        return Selection(
+            frozenset(jobs or ()), frozenset(codes or ()), since(when) if when else None, frozenset(reasons or ())
+        )
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="--since") from None
 
@@ -75,8 +87,8 @@ def deliberate(selected: Selection, *, everything: bool) -> Selection:
     """Return the selection after checking that the user gave either a filter or --all, but not both."""
     if selected.everything != everything:
         raise typer.BadParameter(
-            "say which dead letters you mean: either select some with job ids, --code or --since, or give --all by "
-            "itself"
+            "say which dead letters you mean: either select some with job ids, --code, --reason or --since, or give "
+            "--all by itself"
         )
     return selected
 

@@ -330,7 +330,20 @@ async def test_dead_letters_from_a_newer_worker_can_be_listed_and_dropped(world:
     assert await world.listed() == ["old"]
 
 
+async def test_letters_can_be_selected_by_reason(world: World) -> None:
+    """Jobs beyond a quota share their code with oversized ones, which stay."""
+    await world.die("oversized", **{"heimdall-code": "too_large"})
+    for job_id, reason in (("quota", "quota_exceeded"), ("newer", "novel")):
+        await world.die(job_id, **{"heimdall-code": "too_large", "heimdall-problem-reason": reason})
+    assert [each["job_id"] for each in (await world.json("list", "--reason", "quota_exceeded"))["letters"]] == ["quota"]
+    await world.json("replay", "--reason", "quota_exceeded")
+    await world.json("drop", "--reason", "novel", "--yes")
+    assert await world.listed() == ["oversized"]
+
+
 WRONG = [
+    (["replay", "--code", "quota_exceeded"], "--reason"),
+    (["replay", "--reason", "quota"], "quota_exceeded"),
     (["replay"], "--all"),
     (["drop"], "--all"),
     (["drop", "a", "--all"], "or give --all by itself"),

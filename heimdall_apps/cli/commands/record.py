@@ -1,7 +1,10 @@
 """`heimdall record`: record several KiwiSDRs at the same time, with GNSS timestamps."""
 
 import asyncio
+import os
+import re
 import shlex
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -23,13 +26,15 @@ _FREQUENCIES_HZ: Final = (5e3, 1e11)
 
 A lower value probably lacks its unit, and would put the passband below 0 Hz. The upper limit allows for downconverters.
 """
+_PASSWORD_PREFIX: Final = "HEIMDALL_KIWI_PASSWORD_"  # noqa: S105 - the name of a variable
+"""Each receiver has a variable of its own, so that no password goes to somebody else's receiver."""
 
 Kiwis = Annotated[
     list[str],
     option(
         "--kiwi HOST:PORT",
-        "Address of a KiwiSDR; give three or more. To name it, write NAME=HOST:PORT. If it needs a password, write "
-        ":PASSWORD@HOST:PORT.",
+        "Address of a KiwiSDR; give three or more. To name it, write NAME=HOST:PORT. If it needs a password, set "
+        f"the variable {_PASSWORD_PREFIX}NAME, or write :PASSWORD@HOST:PORT, which other local users can see.",
     ),
 ]
 Frequency = Annotated[str, option("--freq FREQ", "Centre frequency: 77.5k, 9.996M.")]
@@ -95,9 +100,15 @@ def _frequency_hz(text: str) -> int:
 
 
 def _addresses(texts: list[str]) -> tuple[Address, ...]:
-    addresses = tuple(map(Address.parse, texts))
+    addresses = tuple(_with_password(Address.parse(text)) for text in texts)
     if twice := [address for address in addresses if addresses.count(address) > 1]:
         raise CaptureError(f"--kiwi {twice[0]} is given twice")
     if not FEWEST_RECEIVERS <= len(addresses) <= MAX_CHANNELS:
         raise CaptureError(f"a fix needs {FEWEST_RECEIVERS} to {MAX_CHANNELS} receivers: give --kiwi for each")
     return addresses
+
+
+def _with_password(address: Address) -> Address:
+    """Add the password from the variable that ends with the receiver's name, or else with its host."""
+    variable = _PASSWORD_PREFIX + re.sub(r"[^A-Z0-9]", "_", (address.name or address.url.host or "").upper())
+    return replace(address, password=address.password or os.environ.get(variable, ""))

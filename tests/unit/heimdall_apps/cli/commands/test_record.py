@@ -236,6 +236,14 @@ def test_gnss_position_overrides_a_manually_configured_one(setting, typed, shown
     assert dialogue.position == {"typed": typed, "shown": shown}[used]
 
 
+def test_password_from_a_variable_goes_to_its_own_receiver_only(monkeypatch):
+    """The variable is named after the receiver, or its host. A password in the address comes first."""
+    for name in ("MY_ROOF", "B_EXAMPLE", "C_EXAMPLE"):
+        monkeypatch.setenv(f"HEIMDALL_KIWI_PASSWORD_{name}", f"of {name}@")
+    addresses = command._addresses(["my-roof=a.example", "b.example:8074", ":given@c.example", "d.example"])
+    assert [address.password for address in addresses] == ["of MY_ROOF@", "of B_EXAMPLE@", "given", ""]
+
+
 def test_converter_offset_is_subtracted_and_the_password_is_escaped():
     """The recorder subtracts a receiver's frequency converter offset, and escapes the password that it sends.
 

@@ -10,6 +10,7 @@ from deploy.local.matrix import roots
 from heimdall.wire.control import COMMAND
 from heimdall_apps.cli.commands.doctor.cli import app as doctor
 from heimdall_apps.cli.commands.gateway import app as gateway
+from heimdall_apps.cli.commands.record import PASSWORD_PREFIX
 from heimdall_apps.stack import broker, source, store
 from heimdall_apps.stack.up_state import DIRECTORY_VARIABLE
 from heimdall_apps.web.access import TOKEN_VARIABLE
@@ -62,6 +63,7 @@ def test_every_readiness_blocker_and_control_command_is_documented() -> None:
 def test_documented_environment_variables_exist(page: Path) -> None:
     """Every `HEIMDALL_` variable in the documentation is read by the code."""
     named = set(re.findall(rf"{ENV_PREFIX}[A-Z_]+[A-Z]", page.read_text(encoding="utf-8")))
+    named = {name for name in named if not name.startswith(PASSWORD_PREFIX)}
     removed = {"HEIMDALL_KERNELS"} if page.name == "CHANGELOG.md" else set()
     options = [option for command in (gateway, doctor) for option in typer.main.get_command(command).params]
     of_commands = {TOKEN_VARIABLE, *(str(option.envvar) for option in options if option.envvar)}

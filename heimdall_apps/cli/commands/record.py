@@ -26,7 +26,7 @@ _FREQUENCIES_HZ: Final = (5e3, 1e11)
 
 A lower value probably lacks its unit, and would put the passband below 0 Hz. The upper limit allows for downconverters.
 """
-_PASSWORD_PREFIX: Final = "HEIMDALL_KIWI_PASSWORD_"  # noqa: S105 - the name of a variable
+PASSWORD_PREFIX: Final = "HEIMDALL_KIWI_PASSWORD_"  # noqa: S105 - the name of a variable
 """Each receiver has a variable of its own, so that no password goes to somebody else's receiver."""
 
 Kiwis = Annotated[
@@ -34,7 +34,7 @@ Kiwis = Annotated[
     option(
         "--kiwi HOST:PORT",
         "Address of a KiwiSDR; give three or more. To name it, write NAME=HOST:PORT. If it needs a password, set "
-        f"the variable {_PASSWORD_PREFIX}NAME, or write :PASSWORD@HOST:PORT, which other local users can see.",
+        f"the variable {PASSWORD_PREFIX}NAME, or write :PASSWORD@HOST:PORT, which other local users can see.",
     ),
 ]
 Frequency = Annotated[str, option("--freq FREQ", "Centre frequency: 77.5k, 9.996M.")]
@@ -110,5 +110,5 @@ def _addresses(texts: list[str]) -> tuple[Address, ...]:
 
 def _with_password(address: Address) -> Address:
     """Add the password from the variable that ends with the receiver's name, or else with its host."""
-    variable = _PASSWORD_PREFIX + re.sub(r"[^A-Z0-9]", "_", (address.name or address.url.host or "").upper())
+    variable = PASSWORD_PREFIX + re.sub(r"[^A-Z0-9]", "_", (address.name or address.url.host or "").upper())
     return replace(address, password=address.password or os.environ.get(variable, ""))

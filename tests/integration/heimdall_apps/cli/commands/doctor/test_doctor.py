@@ -144,7 +144,7 @@ def test_missing_redis_key_permissions_are_reported(examine: Callable[..., Diagn
         patterns = [f"~heimdall:{kind}:*" for kind in ("result", "cache", "probe", "publisher")]
         admin.execute_command("ACL", "SETUSER", "worker", "resetkeys", *patterns)
         diagnosis = examine("--only", "redis", REDIS_URL=url)
-        notes = ["Redis: the gateway's model pages", "Redis: trials of new versions"]
+        notes = ["Redis: password", "Redis: the gateway's model pages", "Redis: trials of new versions"]
         assert (diagnosis.code, list(diagnosis.of("note"))) == (0, notes)
         examine("--only", "redis", REDIS_URL=url, TRUTH_USERS="beacon").one_fault("Redis: scores of beacons")
 
@@ -434,7 +434,8 @@ def test_redis_acl_that_loses_results_on_restart_causes_a_warning(
         diagnosis = examine("--only", "redis", REDIS_URL=with_login(server.url, login))
         affected = older(admin.info()["redis_version"], "8.6")
         assert all(admin.ttl(key) != -1 for key in admin.scan_iter())
-    assert (diagnosis.code, list(diagnosis.of("note"))) == (0, ["Redis: restart"] if warned and affected else [])
+    restart = ["Redis: restart"] if warned and affected else []
+    assert (diagnosis.code, list(diagnosis.of("note"))) == (0, ["Redis: password", *restart])
 
 
 # --- The registry and the models ------------------------------------------------------------------------------------

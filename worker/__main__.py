@@ -22,6 +22,7 @@ os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 import asyncio
 import threading
 from argparse import ArgumentParser
+from contextlib import ExitStack, suppress
 from functools import partial
 from secrets import token_hex
 
@@ -35,6 +36,7 @@ try:
     from worker.operate.processes.front import Front
     from worker.operate.processes.supervisor import Supervisor
     from worker.runtime.errors import SettingRefused
+    from worker.runtime.folders import shared_state_folder
     from worker.service import Service
     from worker.telemetry import tracing
     from worker.telemetry.logs import configure
@@ -83,7 +85,7 @@ def main() -> int:
         log.warning("settings.ignored", variable=name, reason=reason)
     try:
         count = count_processes(settings)
-        return _serve(settings) if count == 1 else _supervise(settings, count)
+        return _serve(settings) if count == 1 else _supervise_sharing_models(settings, count)
     except SettingRefused as error:
         log.critical("settings.refused", error=str(error))
         return error.exit_code
@@ -138,6 +140,15 @@ def _exit_within(seconds: float, code: int) -> None:
     timer = threading.Timer(seconds, force_exit)
     timer.daemon = True
     timer.start()
+
+
+def _supervise_sharing_models(settings: Settings, count: int) -> int:
+    """Run several processes. Without a state folder, they get a temporary one, so that they share each version."""
+    with ExitStack() as exits:
+        if settings.state_dir is None:
+            with suppress(OSError):  # Each download then says what is wrong with the temporary folder.
+                settings = settings.model_copy(update={"state_dir": exits.enter_context(shared_state_folder())})
+        return _supervise(settings, count)
 
 
 def _supervise(settings: Settings, count: int) -> int:

@@ -141,6 +141,7 @@ def build_registry(settings: Settings, *, keep_view: bool = False) -> RegistryPr
         look_s=settings.registry_timeout_s,
         download_s=settings.download_timeout_s,
         kept=kept_view(settings.state_dir, settings.model_name) if keep_view else None,
+        model_bytes=settings.proof_memory_bytes,
     )
 
 
@@ -206,4 +207,5 @@ def load_options(settings: Settings) -> LoadOptions:
             settings.providers, settings.intra_op_threads, settings.provider_fallback, settings.provider_options
         ),
         ChildLimits(settings.proof_timeout_s, settings.proof_memory_bytes),
+        settings.state_dir,
     )

@@ -33,6 +33,9 @@ class InProcess:
         self._work(json.loads(json.dumps(order, default=str)), tell)
         return child.Ended(lines)
 
+    def limit_memory(self, data_bytes):
+        """Do nothing, because the limit would apply to the tests' own process."""
+
     def kill(self):
         """Mark this fake child process as no longer alive."""
         self.alive = False

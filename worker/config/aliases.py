@@ -44,12 +44,17 @@ def specified(environment: Mapping[str, str]) -> dict[str, str]:
     """
     _check_stage(environment.get(STAGE))
     values = {setting: environment[name] for name, setting in DIRECT.items() if environment.get(name)}
-    if "providers" in values:  # Programs that use pydantic's settings take it as a JSON list.
-        values["providers"] = re.sub(r"""[]["']""", "", values["providers"])
+    if "providers" in values:
+        values["providers"] = ",".join(provider_names(values["providers"]))
     for setting, names in COMPOSED.items():
         if setting not in values and environment.get(names[0]):
             values[setting] = _url(setting, names, environment)
     return values
+
+
+def provider_names(text: str) -> list[str]:
+    """Split a list of providers at its commas. Programs that use pydantic's settings write it as a JSON list."""
+    return re.findall(r"""[^][\s,"']+""", text)
 
 
 def overriding(environment: Mapping[str, str]) -> dict[str, bool]:

@@ -1,20 +1,27 @@
-"""Inspect an ONNX file without ONNX Runtime, and embed external weights into it.
+"""Inspect an ONNX file without ONNX Runtime, and without reading its weights.
 
 Files are inspected first because ONNX Runtime would open any external files that a model refers to.
 """
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 import onnx
-from google.protobuf.message import DecodeError, EncodeError, Message
+from google.protobuf.message import Message
 from numpy import dtype
+from onnx.external_data_helper import load_external_data_for_tensor
 
 from heimdall.inference.model.graph import Size, Tensor
+from worker.rollout.onnx_skeleton import read_skeleton
 
 _DEFAULT_DOMAINS: Final = ("", "ai.onnx")
+_PARAMETER_SIZE: Final = 16
+"""The most numbers in a tensor that may be an operator's parameter, such as a shape, the axes or the scales."""
+_INDICES_SIZE: Final = 4096
+"""The same for a tensor of int64, which may also hold the many lengths of a `Split`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +30,8 @@ class OnnxFile:
 
     Attributes:
         opset: opset version of the standard operators, or None if the file specifies none.
-        external: the name and file of each tensor that is stored externally.
+        weights: the location of each file of external weights, with the number of bytes that it must at least have.
+        has_external_parameters: whether ONNX Runtime needs `embed_parameters` to load it.
         operators: the operator types that the graph uses.
         has_float16: whether the graph has float16 weights or casts.
     """
@@ -34,7 +42,8 @@ class OnnxFile:
     producer: str = ""
     opset: int | None = None
     metadata: dict[str, str] = field(default_factory=dict)
-    external: list[tuple[str, str]] = field(default_factory=list)
+    weights: dict[str, int] = field(default_factory=dict)
+    has_external_parameters: bool = False
     operators: frozenset[str] = frozenset()
     has_float16: bool = False
 
@@ -46,11 +55,7 @@ def read_onnx(path: Path) -> OnnxFile:
         ValueError: it is not an ONNX model.
         OSError: it cannot be read.
     """
-    try:
-        # Without a format, the name decides: `.json` and `.textproto` would be read as text.
-        model = onnx.load(str(path), format="protobuf", load_external_data=False)
-    except (DecodeError, UnicodeDecodeError) as error:
-        raise ValueError(str(error)) from None
+    model = read_skeleton(path)
     if not model.ir_version or not model.graph.output:
         raise ValueError("it has no ir_version, or no graph with outputs")
     # Up to IR version 3, weights are also listed as inputs.
@@ -66,38 +71,44 @@ def read_onnx(path: Path) -> OnnxFile:
         inputs=[_tensor(value) for value in model.graph.input if value.name not in weights],
         outputs=[_tensor(value) for value in model.graph.output],
         metadata={entry.key: entry.value for entry in model.metadata_props},
-        external=[_place(tensor) for tensor in tensors if _is_external(tensor)],
+        weights={location: size for location, size in _files_of(tensors).items() if location != path.name},
+        has_external_parameters=any(map(_is_external_parameter, tensors)),
         operators=frozenset(node.op_type for node in nodes),
         has_float16=onnx.TensorProto.FLOAT16 in types,
     )
 
 
-def embed_weights(model: Path, whole: Path) -> None:
-    """Write a self-contained copy of a model to the path `whole`, embedding its external weights.
+def structure_of(path: Path) -> OnnxFile:
+    """Read a file's structure, which is empty if it is no model. Whoever loads it then says what is wrong with it."""
+    try:
+        return read_onnx(path)
+    except ValueError:
+        return OnnxFile([], [])
 
-    The weight files must be in the model's folder or a subfolder.
+
+def embed_parameters(graph: Path) -> bytes:
+    """Return a graph with its smallest external tensors inside, because shape inference cannot read other files.
+
+    Exporters leave such tensors in the graph, unless they were told otherwise, as with `size_threshold=0`.
 
     Raises:
-        ValueError: a file of weights is missing, damaged or elsewhere, or the result exceeds 2 GiB.
+        ValueError: one of them cannot be read.
     """
-    try:
-        loaded = onnx.load(str(model), format="protobuf")
-        onnx.save_model(loaded, str(whole), format="protobuf", save_as_external_data=False)
-    except (OSError, EncodeError, onnx.checker.ValidationError) as error:
-        raise ValueError(str(error)) from error
-    if any(isinstance(part, onnx.TensorProto) and _is_external(part) for part in _parts(loaded)):
-        raise ValueError("some tensors, such as sparse ones, remain in other files")
+    model = onnx.load(str(graph), format="protobuf", load_external_data=False)
+    for part in _parts(model):
+        if isinstance(part, onnx.TensorProto) and _is_external_parameter(part):
+            try:
+                load_external_data_for_tensor(part, str(graph.parent))
+            except onnx.checker.ValidationError as error:
+                raise ValueError(str(error)) from error
+            part.ClearField("data_location")
+            part.ClearField("external_data")
+    return bytes(model.SerializeToString())
 
 
 def node_domains(model: onnx.ModelProto) -> set[str]:
     """Return the operator sets that a model's nodes use, including those in nested graphs."""
     return {part.domain for part in _parts(model) if isinstance(part, onnx.NodeProto)}
-
-
-def external_data(file: OnnxFile) -> str:
-    """Describe which of a model's tensors are stored in external files."""
-    places = sorted({location for _, location in file.external})
-    return f"{len(file.external)} tensors, such as {file.external[0][0]!r}, are in other files: {', '.join(places[:3])}"
 
 
 def _tensor(value: onnx.ValueInfoProto) -> Tensor:
@@ -134,6 +145,17 @@ def _is_external(tensor: onnx.TensorProto) -> bool:
     return tensor.data_location == onnx.TensorProto.EXTERNAL or bool(tensor.external_data)
 
 
-def _place(tensor: onnx.TensorProto) -> tuple[str, str]:
-    entries = {entry.key: entry.value for entry in tensor.external_data}
-    return tensor.name, entries.get("location", "an unnamed file")
+def _is_external_parameter(tensor: onnx.TensorProto) -> bool:
+    most = _INDICES_SIZE if tensor.data_type == onnx.TensorProto.INT64 else _PARAMETER_SIZE
+    return _is_external(tensor) and math.prod(tensor.dims) <= most
+
+
+def _files_of(tensors: Iterable[onnx.TensorProto]) -> dict[str, int]:
+    """Return how far the external tensors reach into each of their files."""
+    ends: dict[str, int] = {}
+    for tensor in tensors:
+        if _is_external(tensor):
+            place = {entry.key: entry.value for entry in tensor.external_data}
+            location, end = place.get("location", ""), int(place.get("offset") or 0) + int(place.get("length") or 0)
+            ends[location] = max(ends.get(location, 0), end)
+    return ends

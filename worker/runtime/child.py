@@ -5,6 +5,9 @@ imports one module, reads requests ("orders") from standard input, and passes ea
 tell)`. `tell` sends a result back immediately as a line of JSON, so a later crash does not lose it. A final line marks
 the request as complete. If that line is missing, the child has died, whatever its exit code.
 
+If the module also has a function `prepare(order)`, that is called before the limits apply. The memory that it takes,
+such as for CUDA's libraries, does not count against them.
+
 A child starts with its parent's priority, which is lowered only when it competes with jobs (see `giving_way`).
 
 macOS and Windows run only the commands, not the worker. On those systems a child may outlive its parent, and Windows
@@ -27,10 +30,12 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict, dataclass
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from subprocess import PIPE
 from typing import Any, Final
 
 from worker.runtime.errors import Unavailable
+from worker.runtime.process_status import status_bytes
 
 Line = dict[str, Any]
 Tell = Callable[[Line], None]
@@ -53,6 +58,8 @@ _FROM_OUTSIDE: Final = frozenset({"SIGTERM", "SIGINT", "SIGHUP"})
 _MAX_TEXT: Final = 600
 _NICENESS: Final = 10
 """Nice value of a low-priority child process. At the maximum of 19, it could starve for over a minute."""
+_OOM_SCORE: Final = Path("/proc/self/oom_score_adj")
+_KILLED_FIRST: Final = "1000"
 _PR_SET_PDEATHSIG: Final = 1
 _WATCH_INTERVAL_S: Final = 0.05
 """Interval in seconds at which the parent checks whether to kill a busy child process or lower its priority.
@@ -158,6 +165,14 @@ class Child:
             self._process.wait()
             return Ended(lines, f"does not finish within {timeout_s:g} s", timed_out=True)
         return Ended(lines, self._failure_reason(last, limits))
+
+    def limit_memory(self, data_bytes: int) -> None:
+        """Limit the memory of all further requests, on Linux."""
+        if sys.platform == "linux":
+            import resource  # noqa: PLC0415 - missing on Windows
+
+            with suppress(OSError):  # It has ended already, or has a lower limit.
+                resource.prlimit(self._process.pid, resource.RLIMIT_DATA, (data_bytes, data_bytes))
 
     def kill(self) -> None:
         """Kill the process. A call of `run` that is in progress raises `Unavailable`."""
@@ -294,7 +309,7 @@ def _serve(module: str, parent: int) -> None:
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)  # Native libraries may print to standard output.
     gc.set_threshold(50_000)  # Imports create hundreds of thousands of objects, and free none.
-    work = import_module(module).work
+    worker = import_module(module)
     gc.freeze()  # Otherwise the exit, which the parent waits for, would traverse them all.
 
     def tell(line: Line) -> None:
@@ -302,23 +317,30 @@ def _serve(module: str, parent: int) -> None:
 
     tell({})  # Tells the parent to start the time limit.
     for document in map(json.loads, sys.stdin):
-        do = partial(work, document["order"], tell)
+        do = partial(worker.work, document["order"], tell)
         if document["limits"] is not None:
-            tell({_END: _work_within(ChildLimits(**document["limits"]), do)})
+            before = status_bytes("VmData")
+            if hasattr(worker, "prepare"):
+                worker.prepare(document["order"])
+            tell({_END: _work_within(ChildLimits(**document["limits"]), status_bytes("VmData") - before, do)})
             return
         do()
         tell({_END: None})
 
 
-def _work_within(limits: ChildLimits, work: Callable[[], None]) -> str | None:
+def _work_within(limits: ChildLimits, exempt_bytes: int, work: Callable[[], None]) -> str | None:
     """Run `work` in the child under CPU and memory limits. Return an error message if memory runs out."""
     if sys.platform != "win32":
         import resource  # noqa: PLC0415 - missing on Windows
 
         limit_s = math.ceil(time.process_time() + limits.cpu_s)  # The imports have used some.
         resource.setrlimit(resource.RLIMIT_CPU, (limit_s, limit_s + 1))  # Equal limits: SIGKILL would hide the reason.
-        resource.setrlimit(resource.RLIMIT_DATA, (limits.data_bytes, limits.data_bytes))
+        data_bytes = limits.data_bytes + exempt_bytes
+        resource.setrlimit(resource.RLIMIT_DATA, (data_bytes, data_bytes))
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    if sys.platform == "linux":
+        with suppress(OSError):  # If the machine runs out of memory first, the kernel is to spare the worker.
+            _OOM_SCORE.write_text(_KILLED_FIRST, "ascii")
     try:
         work()
     except MemoryError as error:

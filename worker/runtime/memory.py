@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from heimdall.infra.malloc import keep_freed_buffers
+from worker.runtime.process_status import status_bytes
 
 BASE_BYTES: Final = 512 * 1024 * 1024
 """Memory of a worker without jobs: interpreter, libraries, a small model."""
@@ -52,12 +53,22 @@ def memory_limit() -> int:
     return min([installed, *(int(limit) for limit in limits if limit.isdecimal())])
 
 
+def free_bytes() -> int:
+    """Return how much of `memory_limit` this process leaves, with its loaded models. Others may use that too."""
+    return memory_limit() - status_bytes("VmRSS")
+
+
+def peak_bytes() -> int:
+    """Return the most memory that this process has held, or what counts against its RLIMIT_DATA now if that is more."""
+    return max(status_bytes("VmHWM"), status_bytes("VmData"))
+
+
 def tune_memory() -> None:
     """Collect garbage less often, and keep freed buffers for reuse. Call it when everything is loaded."""
     # Imported modules and the model are never freed, but a full collection would traverse them for 70 ms each time.
     gc.collect()
     gc.freeze()
-    _trim()  # Importing and loading have left freed memory behind.
+    trim()  # Importing and loading have left freed memory behind.
     gc.set_threshold(_COLLECT_AFTER)
     keep_freed_buffers()
 
@@ -70,9 +81,10 @@ def return_memory_soon() -> None:
 def _collect_and_trim() -> None:
     gc.collect()  # Takes milliseconds, because objects from the start are frozen.
     # Not in the loop's executor: when the worker exits, that refuses work while the loop's timers still run.
-    threading.Thread(target=_trim, name="malloc-trim", daemon=True).start()
+    threading.Thread(target=trim, name="malloc-trim", daemon=True).start()
 
 
-def _trim() -> None:
-    with suppress(AttributeError, OSError):  # Only glibc has malloc_trim.
+def trim() -> None:
+    """Return the memory that has been freed to the system."""
+    with suppress(AttributeError, OSError, TypeError):  # Only glibc has malloc_trim.
         ctypes.CDLL(None).malloc_trim(0)

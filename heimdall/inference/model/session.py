@@ -5,14 +5,16 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from functools import partial
 from itertools import compress, product
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, Self
 
 import numpy as np
 import onnxruntime as ort
 from numpy.typing import NDArray
+from onnxruntime.datasets import get_example
 
 from heimdall.errors import ModelRejected
 from heimdall.inference.contract.document import ModelContract
@@ -30,6 +32,12 @@ _DTYPES: Final = {
 CPU: Final = "CPUExecutionProvider"
 _CUDA: Final = "CUDAExecutionProvider"
 _OPENVINO: Final = "OpenVINOExecutionProvider"
+_TF32: Final = "use_tf32"
+_DEFAULT_OPTIONS: Final = {_CUDA: {_TF32: "0"}}
+"""Provider options that differ from ONNX Runtime's defaults.
+
+TF32 rounds the operands of products to 10 bits. That moves a fix by metres, so golden vectors from a CPU would fail.
+"""
 _MAX_TEXT: Final = 600
 _SILENT: Final = 4  # Whatever fails is raised, too.
 _PLACE_IN_SOURCE: Final = re.compile(
@@ -37,6 +45,18 @@ _PLACE_IN_SOURCE: Final = re.compile(
 )
 """Matches the C++ file, signature and template arguments in an ONNX Runtime error, which often dwarf the reason."""
 _RUN_OPTIONS: Final[ContextVar[ort.RunOptions | None]] = ContextVar("run_options", default=None)
+
+
+class Packing(Enum):
+    """What a session does about packing, which rearranges a copy of the weights for the CPU's matrix kernels."""
+
+    IN_MEMORY = auto()
+    NONE = auto()
+    """The model loads at once, and a small batch takes two or three times as long."""
+    SAVE = auto()
+    """The optimised graph is written to a file, and its packed weights beside it."""
+    SAVED = auto()
+    """The model is such a file. Its weights are mapped into memory, which all processes share."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +74,25 @@ class SessionOptions:
     intra_op_threads: int = 1
     fallback: bool = False
     provider_options: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    packing: Packing = Packing.IN_MEMORY
+
+    @property
+    def is_cpu_only(self) -> bool:
+        """Whether no other provider than the CPU's is configured."""
+        return set(self.providers) <= {CPU}
+
+    def options_of(self, provider: str) -> dict[str, str]:
+        """Return a provider's options, with our defaults."""
+        return {**_DEFAULT_OPTIONS.get(provider, {}), **self.provider_options.get(provider, {})}
+
+    def for_child(self) -> dict[str, Any]:
+        """Return the choice of providers as JSON values, for a child process that runs the model on one thread."""
+        return {"providers": self.providers, "fallback": self.fallback, "provider_options": self.provider_options}
+
+    @classmethod
+    def in_child(cls, values: Mapping[str, Any]) -> Self:
+        """Return the options that `for_child` has described. Any that are missing have their defaults."""
+        return cls(**{**values, "providers": tuple(values.get("providers") or (CPU,))})
 
 
 class Interrupter:
@@ -80,16 +119,21 @@ class OnnxSession:
 
     Args:
         path: the verified model file. Loading from bytes instead would block the caller ten times longer.
+        save_to: where to write the optimised graph, with `Packing.SAVE`.
 
     Attributes:
         start_error: why the session could not start on all available providers, or None if it could.
+        after_run: called after each run, before its outputs or its error are passed on.
 
     Raises:
         ModelRejected: the runtime cannot load it, or cannot start a configured provider.
     """
 
-    def __init__(self, path: Path, options: SessionOptions) -> None:
-        self._session, self.start_error = _start_on_best(path, _available(options), options)
+    def __init__(self, path: Path, options: SessionOptions, save_to: Path | None = None) -> None:
+        self._options = options
+        start = partial(_start, path, options=options, save_to=save_to)
+        self._session, self.start_error = _start_on_best(start, _available(options), fallback=options.fallback)
+        self.after_run: Callable[[], None] = lambda: None
         self.providers: tuple[str, ...] = tuple(self._session.get_providers())
         """Providers in use, preferred first."""
         self.missing_providers = tuple(name for name in options.providers if name not in self.providers)
@@ -104,6 +148,21 @@ class OnnxSession:
         self.full_batch_s = float("inf")
         """Seconds that inference takes at the maximum batch size, as measured during the model's warm-up."""
         self.metadata: dict[str, str] = dict(self._session.get_modelmeta().custom_metadata_map)
+
+    @property
+    def is_cpu_only(self) -> bool:
+        """Whether the model runs on the CPU's provider alone."""
+        return self.providers == (CPU,)
+
+    @property
+    def rounding_advice(self) -> str | None:
+        """A sentence on an option that makes the outputs differ from those on a CPU, if one is in use."""
+        if _CUDA not in self.providers or self._options.options_of(_CUDA)[_TF32].lower() in {"0", "false"}:
+            return None
+        return (
+            f"The likely cause is {_TF32} in HEIMDALL_PROVIDER_OPTIONS, which rounds the operands of products to 10 "
+            "bits: remove it, or make the golden vectors with a larger --atol and --rtol"
+        )
 
     def _refuse_missing(self) -> None:
         # The runtime only prints this to standard error, and uses the CPU.
@@ -127,6 +186,8 @@ class OnnxSession:
             values = self._session.run(list(outputs), feed, _RUN_OPTIONS.get())
         except Exception as error:
             raise RuntimeError(f"the model failed: {_brief(error)}") from error
+        finally:
+            self.after_run()
         return dict(zip(outputs, values, strict=True))
 
     def check(self, contract: ModelContract) -> None:
@@ -142,8 +203,20 @@ class OnnxSession:
             raise ModelRejected(f"{first.found}: {first.remedy}")
 
 
+def sample_session(options: SessionOptions) -> OnnxSession:
+    """Start the providers on a small graph that comes with ONNX Runtime. Raises as `OnnxSession` does."""
+    return OnnxSession(Path(get_example("sigmoid.onnx")), options)
+
+
+def start_providers(options: SessionOptions) -> None:
+    """Load the libraries of the configured devices into this process. Loading a model reports any that fails."""
+    if not options.is_cpu_only:
+        with suppress(ModelRejected):
+            sample_session(options)
+
+
 def _start_on_best(
-    path: Path, providers: list[str], options: SessionOptions
+    start: Callable[[list[str]], ort.InferenceSession], providers: list[str], *, fallback: bool
 ) -> tuple[ort.InferenceSession, str | None]:
     """Create a session. If that fails and the fallback is allowed, leave out only the providers that cannot start.
 
@@ -151,9 +224,9 @@ def _start_on_best(
         The session, and the error of the first attempt if it failed.
     """
     try:
-        return _start(path, providers, options), None
+        return start(providers), None
     except ModelRejected as error:
-        if not options.fallback or providers == [CPU]:
+        if not fallback or providers == [CPU]:
             raise
         reason = error.reason
     # The error does not say which provider failed. This order keeps the preferred ones for as long as possible.
@@ -162,11 +235,11 @@ def _start_on_best(
     for is_kept in fewer:
         kept = {CPU, *compress(devices, is_kept)}
         with suppress(ModelRejected):
-            return _start(path, [name for name in providers if name in kept], options), reason
-    return _start(path, [CPU], options), reason
+            return start([name for name in providers if name in kept]), reason
+    return start([CPU]), reason
 
 
-def _start(path: Path, providers: list[str], options: SessionOptions) -> ort.InferenceSession:
+def _start(path: Path, providers: list[str], options: SessionOptions, save_to: Path | None) -> ort.InferenceSession:
     """Create a session on these providers, each with its options. Raise ModelRejected if that fails."""
     settings = ort.SessionOptions()
     settings.intra_op_num_threads = options.intra_op_threads
@@ -176,11 +249,23 @@ def _start(path: Path, providers: list[str], options: SessionOptions) -> ort.Inf
     settings.add_session_config_entry("session.intra_op.allow_spinning", "0")
     if providers[0] == _OPENVINO:  # It optimises the graph itself, and does not know ONNX Runtime's fused operators.
         settings.graph_optimization_level = ort.GraphOptimizationLevel.ORT_DISABLE_ALL
+    _set_packing(settings, options.packing, save_to)
     try:
-        return _load(path, settings, [(name, dict(options.provider_options.get(name, {}))) for name in providers])
+        return _load(path, settings, [(name, options.options_of(name)) for name in providers])
     except Exception as error:
         where = "" if providers == [CPU] else f" on {', '.join(providers)}"
         raise ModelRejected(f"onnxruntime cannot load the model{where}: {_brief(error)}") from error
+
+
+def _set_packing(settings: ort.SessionOptions, packing: Packing, save_to: Path | None) -> None:
+    if packing is Packing.NONE:
+        settings.add_session_config_entry("session.disable_prepacking", "1")
+    elif packing is Packing.SAVED:
+        settings.graph_optimization_level = ort.GraphOptimizationLevel.ORT_DISABLE_ALL
+    elif packing is Packing.SAVE:
+        settings.optimized_model_filepath = str(save_to)
+        settings.add_session_config_entry("session.optimized_model_external_initializers_file_name", "weights")
+        settings.add_session_config_entry("session.save_external_prepacked_constant_initializers", "1")
 
 
 def _load(

@@ -170,7 +170,7 @@ def _checked(model: str | None) -> Path | None:
         raise error_exit("up", f"--model {model}: {error}", ExitCode.USAGE) from None
     from worker.rollout.onnx_file import read_onnx  # noqa: PLC0415 - imports onnx
 
-    if read_onnx(Path(model)).external:
+    if read_onnx(Path(model)).weights:
         remedy = "start without --model, and use `heimdall model register`"
         raise error_exit(
             "up",

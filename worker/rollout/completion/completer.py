@@ -8,11 +8,12 @@ from typing import Final, Protocol
 
 from heimdall.errors import ModelRejected
 from heimdall.inference.contract.overriding import describe_override
-from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
+from heimdall.inference.model.files import CONTRACT_NAME, file_digest
 from heimdall.inference.model.loading import contract_from
 from worker.rollout.manifest import INHERIT_TAG, MANIFEST_TAG, Manifest
 from worker.rollout.plan import RegistryView, VersionRecord, plan_rollout
-from worker.rollout.version_files import OVERRIDDEN_NAME, contract_path, stored_digest, verify
+from worker.rollout.room import explain_death, explain_failure
+from worker.rollout.version_files import OVERRIDDEN_NAME, contract_path, stored_bytes, stored_digest, verify
 from worker.runtime.child import ChildLimits, run_child
 from worker.runtime.errors import Unavailable
 
@@ -107,16 +108,16 @@ class Completer:
             order = {"heir": str(directory), "donor": str(donated), "is_tested": is_tested}
             ended = run_child(_INHERITANCE, order, self.limits)
         if ended.death is not None:
-            raise ModelRejected(f"{refusal}: the model {ended.death}")
+            raise ModelRejected(f"{refusal}: {explain_death(ended)}")
         for failure in ended.lines:  # The child reports only failures.
             if "unavailable" in failure:
                 raise Unavailable(failure["unavailable"])
-            if "unloadable" in failure:  # No contract would help.
-                raise ModelRejected(failure["unloadable"])
+            if "rejected" in failure:  # No contract would help.
+                raise ModelRejected(explain_failure(failure, stored_bytes(directory), self.limits))
             remedy = _by_hand(record)
             if record is not None and failure["is_disagreement"]:
                 remedy = f"If that contract fits it, run `{record.register_command('--contract-from', donor.version)}`"
-            raise ModelRejected(f"{refusal}: {failure['rejected']}. {remedy}")
+            raise ModelRejected(f"{refusal}: {failure['not_inherited']}. {remedy}")
 
     def _serving_besides(self, version: str) -> VersionRecord | None:
         """Return the production version if it is another, complete one, or else the one that served last."""
@@ -130,7 +131,7 @@ class Completer:
 def _manifest_of(directory: Path, inherited_from: str | None = None) -> Manifest:
     """Return the manifest of a downloaded folder that has its contract."""
     return Manifest(
-        digest=stored_digest(directory / MODEL_NAME),
+        digest=stored_digest(directory),
         contract_digest=file_digest(directory / CONTRACT_NAME),
         inherited_from=inherited_from,
     )

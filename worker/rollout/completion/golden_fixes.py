@@ -1,7 +1,9 @@
 """Compare two models' fixes on golden recordings. A model may crash or hang, so do this in a child process."""
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 
@@ -9,30 +11,53 @@ from heimdall.errors.jobs import JobError
 from heimdall.inference.contract.document import Golden
 from heimdall.inference.model.model import Model, golden_recording
 from heimdall.inference.model.outputs import Estimate, read_second_position
+from heimdall.inference.model.session import Packing, SessionOptions
 from worker.rollout.contradiction import Difference, difference
+from worker.rollout.load.loading import open_model
+from worker.runtime.memory import trim
+
+Pair = tuple[list[Estimate], list[Estimate]]
+"""Production's fix and a candidate's for one recording, each with any second position."""
 
 
-def golden_differences(production: Model, candidate: Model) -> Iterator[Difference | None]:
-    """Yield how the fixes differ, for each of production's golden recordings that production locates.
+class GoldenFix(NamedTuple):
+    """A golden recording, and a model's fix for it with any second position."""
 
-    None stands for a recording that the candidate does not locate.
+    golden: Golden
+    positions: list[Estimate]
+
+
+def own_fixes(directory: Path) -> tuple[list[GoldenFix], bytes]:
+    """Return a version's fixes for those of its golden recordings that it locates, and the text of its contract.
+
+    The model is unloaded afterwards, so that two large ones are never in memory together.
+
+    Raises:
+        ModelRejected: it cannot be loaded.
     """
-    for ours, theirs in _golden_fixes(production, candidate):
-        yield difference(ours, theirs) if theirs else None
+    model, contract = open_model(directory, SessionOptions(packing=Packing.NONE))
+    fixes = [GoldenFix(golden, _locate(model, golden)) for golden in model.contract.golden if golden.tensors is None]
+    del model
+    trim()
+    return [fix for fix in fixes if fix.positions], contract
 
 
-def golden_stretches(production: Model, candidate: Model) -> Iterator[float]:
+def fixes_beside(production: Sequence[GoldenFix], candidate: Model) -> list[Pair]:
+    """Pair each of production's fixes with a candidate's for the same recording."""
+    return [(fix.positions, _locate(candidate, fix.golden)) for fix in production]
+
+
+def differences_of(pairs: Sequence[Pair]) -> list[Difference | None]:
+    """Return how the fixes of each pair differ. None stands for a recording that the candidate does not locate."""
+    return [difference(ours, theirs) if theirs else None for ours, theirs in pairs]
+
+
+def stretches_of(pairs: Sequence[Pair]) -> Iterator[float]:
     """Yield the largest factor by which the two ellipses differ in any direction, per recording that both locate."""
-    for ours, theirs in _golden_fixes(production, candidate):
+    for ours, theirs in pairs:
         if theirs:
             ratios = np.linalg.eigvals(np.linalg.solve(ours[0].covariance_m2, theirs[0].covariance_m2)).real
             yield math.sqrt(max(ratios.max(), 1 / ratios.min()))
-
-
-def _golden_fixes(production: Model, candidate: Model) -> Iterator[tuple[list[Estimate], list[Estimate]]]:
-    for golden in production.contract.golden:
-        if golden.tensors is None and (ours := _locate(production, golden)):
-            yield ours, _locate(candidate, golden)
 
 
 def _locate(model: Model, golden: Golden) -> list[Estimate]:

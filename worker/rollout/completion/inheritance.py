@@ -25,10 +25,9 @@ from heimdall.inference.model.graph import Tensor, names
 from heimdall.inference.model.loading import contract_from
 from heimdall.inference.model.model import Model
 from heimdall.inference.model.session import OnnxSession, SessionOptions
-from worker.rollout.completion.golden_fixes import golden_differences, golden_stretches
+from worker.rollout.completion.golden_fixes import differences_of, fixes_beside, own_fixes, stretches_of
 from worker.rollout.completion.golden_vectors import outputs_for, tolerances
 from worker.rollout.contradiction import CONTRADICTION_SIGMAS, WIDER, Difference, chance_of_offsets
-from worker.rollout.load.loading import open_model
 from worker.rollout.onnx_file import read_onnx
 from worker.rollout.version_files import contract_path
 from worker.runtime.child import Line, Tell
@@ -40,6 +39,10 @@ _INPUT_FIELDS: Final = ("sigmf", "body", "arrivals", "tensors")
 Document = dict[str, Any]
 
 
+class _Unloadable(ModelRejected):
+    """Raised when the heir's graph cannot be loaded, so that no contract would help."""
+
+
 class _Disagreement(ModelRejected):
     """Raised when the contract could be derived, but the fixes do not show that it fits."""
 
@@ -48,21 +51,26 @@ def work(order: Line, tell: Tell) -> None:
     """Write the derived contract into the heir's folder, or else tell why not, and whether that can be overruled."""
     heir = Path(order["heir"])
     try:
-        session = OnnxSession(heir / MODEL_NAME, SessionOptions())
-    except ModelRejected as error:
-        tell({"unloadable": error.reason})
-        return
-    try:
-        document = _derive(session, heir, Path(order["donor"]), is_tested=order["is_tested"])
+        document = _derive(heir, Path(order["donor"]), is_tested=order["is_tested"])
         (heir / CONTRACT_NAME).write_bytes(orjson.dumps(document))
+    except _Unloadable as error:
+        tell({"rejected": error.reason, "is_runtime_error": True})
     except ModelRejected as error:
-        tell({"rejected": error.reason, "is_disagreement": isinstance(error, _Disagreement)})
+        tell({"not_inherited": error.reason, "is_disagreement": isinstance(error, _Disagreement)})
     except OSError as error:
         tell({"unavailable": str(error)})
 
 
-def _derive(session: OnnxSession, heir_folder: Path, donor_folder: Path, *, is_tested: bool) -> Document:
-    donor, donor_text = open_model(donor_folder, SessionOptions())
+def _load(heir_folder: Path) -> OnnxSession:
+    try:
+        return OnnxSession(heir_folder / MODEL_NAME, SessionOptions())
+    except ModelRejected as error:
+        raise _Unloadable(error.reason) from error
+
+
+def _derive(heir_folder: Path, donor_folder: Path, *, is_tested: bool) -> Document:
+    donor_fixes, donor_text = own_fixes(donor_folder)
+    session = _load(heir_folder)
     donated, own = parse_contract(donor_text), contract_path(heir_folder)
     # The card describes the donor's training, so it is not inherited.
     document: Document = parse_contract(own.read_bytes()) if own else donated | {"golden": [], "card": {}}
@@ -76,9 +84,10 @@ def _derive(session: OnnxSession, heir_folder: Path, donor_folder: Path, *, is_t
     ]
     if is_tested:
         _compare_graphs(heir_folder / MODEL_NAME, donor_folder / MODEL_NAME)
-        if objection := disagreement(list(golden_differences(donor, heir))):
+        pairs = fixes_beside(donor_fixes, heir)
+        if objection := disagreement(differences_of(pairs)):
             raise _Disagreement(objection)
-        if (stretch := geometric_mean(golden_stretches(donor, heir))) > WIDER:
+        if (stretch := geometric_mean(stretches_of(pairs))) > WIDER:
             raise _Disagreement(f"its ellipses have another shape: they differ {stretch:.2g} times in one direction")
     return document | {"golden": vectors}
 

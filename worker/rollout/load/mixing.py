@@ -4,6 +4,8 @@ Items can affect each other if the graph was exported for a fixed batch size of 
 quantisation. Such a graph raises no error on larger batches, and running golden vectors singly does not reveal the bug.
 """
 
+import math
+import time
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Final
@@ -27,27 +29,39 @@ Kernels add in another order for another batch size, which commonly changes a re
 _CHANGE: Final = 0.01
 
 
-def check_independence(model: Model, feeds: Iterable[Tensors], max_batch_size: int) -> None:
+def check_independence(
+    model: Model, feeds: Iterable[Tensors], max_batch_size: int, further_sizes: Iterable[int] = ()
+) -> float:
     """Run the golden vectors' inputs singly and in batches of several sizes, and check that the outputs match.
 
     Args:
         feeds: inputs of golden vectors in the graph's axis order, each with one or more items.
         max_batch_size: the largest batch that the worker will run.
+        further_sizes: sizes that no other check has run. They are tried with one shape of the inputs.
+
+    Returns:
+        The least CPU time of a full batch in this thread, in seconds. It is infinite if there was none.
 
     Raises:
         ModelRejected: an item's output depends on the other items.
     """
     rng = np.random.default_rng(_SEED)
-    sizes = sorted({size for size in (2, 3, max_batch_size) if 1 < size <= max_batch_size})
+    sizes = {size for size in (2, 3, max_batch_size) if 1 < size <= max_batch_size}
     items = [item for feed in feeds for item in _items(model, feed)]
+    full_batch_s = math.inf
     for _, alike in groupby(sorted(items, key=_shapes), key=_shapes):
         rows = [row for item in alike for row in (item, _perturbed(item, rng))]
         alone = [_run(model, [row], 1)[0] for row in rows]
-        for size in sizes:
+        for size in sorted(sizes.union(further_sizes)):
             order = [int(row) % len(rows) for row in rng.permutation(size)]
+            started = time.thread_time()
             together = _run(model, [rows[row] for row in order], size)
+            if size == max_batch_size:
+                full_batch_s = min(full_batch_s, time.thread_time() - started)
             for row, outputs in zip(order, together, strict=True):
                 _compare(model, alone[row], outputs, size)
+        further_sizes = ()
+    return full_batch_s
 
 
 def _batch_axis(model: Model, name: str) -> int:

@@ -16,6 +16,7 @@ from worker.rollout.load.model_cache import ModelCache
 from worker.rollout.manifest import Manifest
 from worker.rollout.plan import Rollout, VersionRecord, trial_started_ms
 from worker.rollout.registry.process import RegistryProcess
+from worker.rollout.version_files import hashing_once
 from worker.rollout.versions import ModelVersion
 from worker.runtime.child import end_all
 from worker.runtime.errors import Unavailable
@@ -143,10 +144,13 @@ class VersionSource:
         return replace(matches[0], record=record) if matches else None
 
     def _fetch(self, record: VersionRecord, serving: VersionRecord | None) -> ModelVersion:
-        if record.digest is None:
-            return self._validate_first(record, serving)
-        with self.cache.files(record) as directory:
-            return self._validate(directory, record)
+        with hashing_once(), self.cache.turn(record, self._refuse_if_closed):
+            if record.digest is None:  # Another process may have validated it in the meantime.
+                record = replace(self.registry.find(version=record.version), alias=record.alias)
+            if record.digest is None:
+                return self._validate_first(record, serving)
+            with self.cache.files(record) as directory:
+                return self._validate(directory, record)
 
     def _validate_first(self, record: VersionRecord, serving: VersionRecord | None) -> ModelVersion:
         """Load a version that has no digest yet. It serves only once the registry records what was validated."""

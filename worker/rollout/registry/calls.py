@@ -8,7 +8,8 @@ from typing import Any
 from heimdall.errors import ModelRejected
 from worker.rollout.manifest import Manifest
 from worker.rollout.plan import RegistryView, VersionRecord
-from worker.rollout.registry.client import DIGEST_TAG, Registry
+from worker.rollout.registry.client import Registry
+from worker.rollout.room import DiskTooSmall, Room
 from worker.runtime.child import Line, Tell
 from worker.runtime.errors import Unavailable
 
@@ -21,6 +22,8 @@ def work(order: Line, tell: Tell) -> None:
         answer = _answer(_registry(order["tracking_uri"], order["name"]), order["call"], order["arguments"])
     except ModelRejected as error:
         tell({"rejected": error.reason})
+    except DiskTooSmall as error:
+        tell({"disk_too_small": str(error)})
     except Unavailable as error:
         tell({"unavailable": str(error)})
     else:
@@ -32,9 +35,8 @@ def _answer(registry: Registry, call: str, arguments: Line) -> Any:
         case "metrics":
             return {version: registry.metrics_of_version(version) for version in arguments["versions"]}
         case "fetch":
-            record = VersionRecord(**arguments["record"])
-            # That tag is the digest of a single file, so the search for weights and its imports can be saved.
-            registry.fetch(record, Path(arguments["directory"]), weights=DIGEST_TAG not in record.tags)
+            record, room = VersionRecord(**arguments["record"]), Room(**arguments["room"])
+            registry.fetch(record, Path(arguments["directory"]), room=room)
             return None
         case "record_manifest":
             contract = Path(arguments["contract"]) if arguments["contract"] else None

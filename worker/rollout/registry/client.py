@@ -11,11 +11,12 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any, Final
 
 from heimdall.errors import HeimdallError, ModelRejected
-from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
+from heimdall.inference.model.files import CONTRACT_NAME
 from heimdall.wire.control import Rollback
 from worker.rollout.manifest import INHERIT_TAG, MANIFEST_TAG, Manifest, manifest_in
 from worker.rollout.plan import (
@@ -26,7 +27,6 @@ from worker.rollout.plan import (
     PREVIOUS_TAG,
     PRODUCTION,
     ROLLBACK_TAG,
-    SHADOW,
     RegistryView,
     VersionRecord,
 )
@@ -43,14 +43,21 @@ from worker.rollout.registry.mlflow_library import (
     sqlite_file,
     translated,
 )
-from worker.rollout.registry.roles import ROLES, passed_over, roles_of
+from worker.rollout.registry.removal import ENDED_TAG, REMOVED, has_ended, remove_alias, remove_tag, tags_of
+from worker.rollout.registry.roles import ROLES, TRIAL_ROLES, passed_over, roles_of
 from worker.rollout.registry.sources import local_path, metrics_of, run_of
 from worker.rollout.registry.uploads import Uploader
+from worker.rollout.room import ANY_ROOM, Room
+from worker.rollout.version_files import check_weights, model_digest, model_files
 
 logger = logging.getLogger(__name__)
 
 DIGEST_TAG: Final = "heimdall.digest"
 """Tag that holds the digest of a version that `register` has stored. Other versions get a manifest instead."""
+WEIGHTS_TAG: Final = "heimdall.external_weights.v1"
+"""Tag of a version whose `DIGEST_TAG` also covers files of weights. Without it, that is the digest of a single file."""
+_TRIED_TAG: Final = "heimdall.permission_test"
+"""Tag that `try_tagging` writes if a version has none to rewrite. Its value makes it count as removed."""
 _MAX_TEXT: Final = 300
 _MAX_REASON: Final = 800
 """Maximum length of the text that explains a model rollback, in characters.
@@ -122,6 +129,7 @@ class Registry:
         """Record that a worker has loaded this version as production, and end the trial that led up to that."""
         self._ask(lambda: self._history().note_loaded(version))
         self._ask(lambda: self._end_trial(version))
+        self._ask(self._forget_ended_trials)
 
     def last_served(self, besides: str) -> VersionRecord | None:
         """Return the version that served last and has not failed, other than `besides`. Raises as `view` does."""
@@ -156,14 +164,17 @@ class Registry:
             self._ask(partial(self._client().log_metric, run_id, key, value))
 
     def try_tagging(self, version: str) -> None:
-        """Check for permission to set tags, by rewriting the tag that holds a version's digest.
-
-        Raises the same errors as `mark_failed`.
-        """
+        """Check for permission to set a version's tags, by rewriting one. Raises as `mark_failed` does."""
         tags = self.find(version=version).tags
-        for name in tags.keys() & {DIGEST_TAG, MANIFEST_TAG}:
-            rewrite = partial(self._client().set_model_version_tag, self._name, version, name, tags[name])
-            self._ask(rewrite, "the registry does not accept the tag")
+        name = next((name for name in (DIGEST_TAG, MANIFEST_TAG) if name in tags), _TRIED_TAG)
+        rewrite = partial(self._client().set_model_version_tag, self._name, version, name, tags.get(name, REMOVED))
+        self._ask(rewrite, "the registry does not accept the tag")
+
+    def try_storing(self, version: str) -> None:
+        """Check for permission to store a contract in a version's run. Raises as `mark_failed` does."""
+        run_id = self.find(version=version).run_id
+        uploader = Uploader(self._client(), self._uri, self._name)
+        self._ask(partial(uploader.try_editing, run_id), "the version's run cannot be edited")
 
     def records(self) -> list[VersionRecord]:
         """Return all versions, newest first, without roles or metrics. Raises the same errors as `view`."""
@@ -181,38 +192,41 @@ class Registry:
 
     def metrics_of_version(self, version: str) -> dict[str, float]:
         """Return a version's training metrics. Raises the same errors as `find`."""
-        model_version = self._ask(lambda: self._client().get_model_version(self._name, version))
+        model_version = self._ask(lambda: self._version(version))
         return self._ask(lambda: self._metrics(model_version.run_id, model_version.source))
 
     @contextmanager
     def download(self, record: VersionRecord, *, weights: bool = True) -> Iterator[Path]:
-        """Download a version, and yield a temporary directory with its `model.onnx` and any `contract.json`.
+        """Download a version, and yield a temporary directory with its files; see `worker.rollout.version_files`.
 
         Args:
-            weights: whether to embed the weights that the model keeps in other files. Without them, it cannot run.
+            weights: whether to download the weights that the model keeps in other files. Without them, it cannot run.
 
         Raises:
             ModelRejected: the version does not have exactly one ONNX file, or lacks its weights.
             Unavailable: the artifacts cannot be downloaded now.
         """
-        with tempfile.TemporaryDirectory(prefix="heimdall-model-") as directory:  # Created with mode 0700.
-            self.fetch(record, Path(directory), weights=weights)
-            yield Path(directory)
+        with _temporary_folder() as directory:
+            self.fetch(record, directory, weights=weights)
+            yield directory
 
-    def fetch(self, record: VersionRecord, directory: Path, *, weights: bool = True) -> None:
-        """Download the files of one version into a directory; see `download`."""
+    def fetch(self, record: VersionRecord, directory: Path, *, weights: bool = True, room: Room = ANY_ROOM) -> None:
+        """Download the files of one version into a directory, if the version fits into `room`; see `download`."""
         failing = f"the files of version {record.version} are not available"
-        self._ask(lambda: self._fetch(record, directory, weights=weights), failing)
+        self._ask(lambda: self._fetch(record, directory, room, weights=weights), failing)
 
     @contextmanager
     def download_logged(self, source: str, *, weights: bool = True) -> Iterator[Path]:
         """Download an unregistered model (`runs:/RUN/PATH` or `models:/MODEL_ID`), and yield its directory."""
-        with tempfile.TemporaryDirectory(prefix="heimdall-model-") as directory:
-            self._ask(
-                lambda: Downloader(self._client(), self._uri, "it", Path(directory)).model(source, weights=weights),
-                f"the files of {source} are not available",
-            )
-            yield Path(directory)
+
+        def fetch() -> None:
+            downloader = Downloader(self._client(), self._uri, "it", directory)
+            downloader.model(source, weights=weights)
+            downloader.own_contract(source)
+
+        with _temporary_folder() as directory:
+            self._ask(fetch, f"the files of {source} are not available")
+            yield directory
 
     def run_of_logged(self, source: str) -> str | None:
         """Return the ID of the MLflow run that logged a model, if any. Raises the same errors as `find`."""
@@ -232,7 +246,7 @@ class Registry:
         metrics: dict[str, float] | None = None,
         tags: dict[str, str] | None = None,
     ) -> str:
-        """Register a model file as a new version, tagged with its digest and `tags`.
+        """Register a model file and any external weights as a new version, tagged with its digest and `tags`.
 
         Creates the registry if it is an SQLite file that does not exist.
 
@@ -243,6 +257,7 @@ class Registry:
             The new version.
 
         Raises:
+            ModelRejected: its external weights are not in its own folder.
             Unavailable: the registry does not answer.
         """
         return self._ask(lambda: self._register(model, contract, alias, metrics or {}, tags or {}), creates=True)
@@ -290,7 +305,7 @@ class Registry:
 
     def _view(self) -> RegistryView:
         model = self._client().get_registered_model(self._name)
-        parts = roles_of(model, self._versions)
+        parts = roles_of(model, self._versions, self._version)
         records = {version: self._find(version, alias) for alias, version in reversed(parts.items())}
         production = records.get(parts.get(PRODUCTION, ""))
         previous = production.tags.get(PREVIOUS_TAG) if production is not None else None
@@ -303,7 +318,10 @@ class Registry:
         return RegistryView(parts, records, model.tags.get(PAUSED_TAG), ignored)
 
     def _roles(self) -> dict[str, str]:
-        return roles_of(self._client().get_registered_model(self._name), self._versions)
+        return roles_of(self._client().get_registered_model(self._name), self._versions, self._version)
+
+    def _version(self, version: str) -> Any:
+        return self._client().get_model_version(self._name, version)
 
     def _versions(self) -> list[Any]:
         return list(all_pages(self._client().search_model_versions, f"name = '{self._name}'"))
@@ -313,14 +331,21 @@ class Registry:
         roles = self._roles()
         if roles.get(PRODUCTION) != version:  # It only stands in for a version that failed or was refused.
             return
-        for role in (CANARY, SHADOW):
+        for role in TRIAL_ROLES:
             if roles.get(role) == version:
-                self._client().delete_registered_model_alias(self._name, role)
-        for name in self._client().get_model_version(self._name, version).tags.keys() & CANARY_TAGS:
-            self._client().delete_model_version_tag(self._name, version, name)
+                remove_alias(self._client(), self._name, version, role)
+        for name in tags_of(self._version(version)).keys() & CANARY_TAGS:
+            remove_tag(self._client(), self._name, version, name)
+
+    def _forget_ended_trials(self) -> None:
+        """Remove the marks of aliases that have moved on, so that they count if they are given again."""
+        aliases = self._client().get_registered_model(self._name).aliases
+        for model_version, role in product(self._versions(), TRIAL_ROLES):
+            if has_ended(model_version, role) and str(aliases.get(role)) != str(model_version.version):
+                remove_tag(self._client(), self._name, str(model_version.version), ENDED_TAG.format(role=role))
 
     def _record_manifest(self, version: str, manifest: Manifest, contract: Path | None) -> None:
-        read = partial(self._client().get_model_version, self._name, version)
+        read = partial(self._version, version)
         if contract is not None and MANIFEST_TAG not in (model_version := read()).tags:
             address = Uploader(self._client(), self._uri, self._name).contract(contract, model_version.run_id)
             manifest = manifest.model_copy(update={"contract_uri": address})
@@ -337,7 +362,7 @@ class Registry:
         return str(self._client().get_model_version_by_alias(self._name, alias).version)
 
     def _find(self, version: str, alias: str) -> VersionRecord:
-        return self._record(self._client().get_model_version(self._name, version), alias)
+        return self._record(self._version(version), alias)
 
     def _find_if_exists(self, version: str) -> VersionRecord | None:
         """Return a version's record, or None if the version does not exist."""
@@ -382,27 +407,38 @@ class Registry:
         # JSON has no NaN and no infinity.
         return {key: value for key, value in metrics.items() if math.isfinite(value)}
 
-    def _fetch(self, record: VersionRecord, directory: Path, *, weights: bool) -> None:
-        downloader = Downloader(self._client(), self._uri, f"version {record.version}", directory)
-        downloader.model(record.source, weights=weights)
+    def _fetch(self, record: VersionRecord, directory: Path, room: Room, *, weights: bool) -> None:
+        downloader = Downloader(self._client(), self._uri, f"version {record.version}", directory, room)
+        is_single_file = record.manifest is None and DIGEST_TAG in record.tags and WEIGHTS_TAG not in record.tags
+        downloader.model(record.source, weights=weights and not is_single_file)  # That saves importing onnx.
         if record.manifest is not None and record.manifest.contract_uri is not None:
             downloader.contract(record.manifest.contract_uri)
         elif record.manifest is not None or record.digest is None:  # A manifest has the digest of the contract's file.
-            downloader.logged_contract(record.source)
-            downloader.extract_contract()
+            downloader.own_contract(record.source, record.contract_digest)
 
     def _register(
         self, model: Path, contract: Path | None, alias: str | None, metrics: dict[str, float], tags: dict[str, str]
     ) -> str:
+        from worker.rollout.onnx_file import structure_of  # noqa: PLC0415 - the service never imports onnx
+
+        weights = structure_of(model).weights
+        check_weights(str(model), model.parent, weights)
         with ignoring(ALREADY_THERE):
             self._client(creates=True).create_registered_model(self._name)
-        files = {MODEL_NAME: model} | ({CONTRACT_NAME: contract} if contract else {})
+        files = model_files(model, weights) | ({CONTRACT_NAME: contract} if contract else {})
         run = Uploader(self._client(), self._uri, self._name).new_run(files, metrics, tags)
-        tags = tags | {DIGEST_TAG: file_digest(model)}
+        tags = tags | {DIGEST_TAG: model_digest(model, weights)} | ({WEIGHTS_TAG: "true"} if weights else {})
         created = self._client().create_model_version(self._name, run.artifact_uri, run.run_id, tags=tags)
         if alias is not None:
             self._client().set_registered_model_alias(self._name, alias, created.version)
         return str(created.version)
+
+
+@contextmanager
+def _temporary_folder() -> Iterator[Path]:
+    """Yield a folder of the mode 0700. Windows cannot delete the weights of a model that is still loaded."""
+    with tempfile.TemporaryDirectory(prefix="heimdall-model-", ignore_cleanup_errors=True) as name:
+        yield Path(name)
 
 
 def _shortened(reason: str) -> str:

@@ -2,21 +2,26 @@
 
 import tempfile
 from dataclasses import dataclass
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from heimdall.errors import ModelRejected
-from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME
+from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.registry.mlflow_library import file_transfer, load_mlflow
-from worker.rollout.registry.sources import check_source, companion_folders, local_path, source_files
-from worker.rollout.version_files import OVERRIDDEN_NAME, joint_digest, write_receipt
+from worker.rollout.registry.sources import ListedFile, check_source, companion_folders, local_path, source_files
+from worker.rollout.room import ANY_ROOM, Room, check_disk
+from worker.rollout.version_files import (
+    OVERRIDDEN_NAME,
+    check_weights,
+    missing_weights,
+    note_weights,
+    rewrite_graph,
+    weights_place,
+    with_parameters,
+)
 
 if TYPE_CHECKING:
     from worker.rollout.onnx_file import OnnxFile
-
-
-class NoWeights(ModelRejected):
-    """Raised when a model's external weights cannot be embedded in its ONNX file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,91 +31,103 @@ class Downloader:
     Attributes:
         client: the MLflow client for the registry.
         label: the model's name in messages, such as `version 3`.
+        room: the memory that the model may take.
     """
 
     client: Any
     tracking_uri: str
     label: str
     directory: Path
+    room: Room = ANY_ROOM
 
     def model(self, source: str, *, weights: bool) -> None:
-        """Download the graph and any `contract.json` beside it. With `weights`, also embed its external weights.
+        """Download the graph and any `contract.json` beside it. With `weights`, also download its external weights.
 
         Raises:
             ModelRejected: there is not exactly one ONNX file, or its weights are not in its own folder.
+            ModelRejected, Unavailable: it does not fit; see `worker.rollout.room`.
         """
-        files = source_files(self.client, source, self.tracking_uri)
+        files = self._list(source)
         if not files:
             raise ModelRejected(
                 f"{self.label} has no files at the top of its source. If they are in a subfolder, register that. If "
                 "`mlflow gc` has deleted them with their run, restore them from a backup, or log the model again"
             )
-        graphs = [address for address, name in files.items() if name.endswith(".onnx")]
+        graphs = [address for address, file in files.items() if file.name.endswith(".onnx")]
         if len(graphs) != 1:
             raise ModelRejected(f"{self.label} contains {len(graphs)} .onnx files; it must contain exactly one")
+        self._check_room(files[graphs[0]].size)
         self._download(graphs[0], self.directory / MODEL_NAME)
-        for address in (address for address, name in files.items() if name == CONTRACT_NAME):
+        for address in (address for address, file in files.items() if file.name == CONTRACT_NAME):
             self.contract(address)
         if weights:
-            self._embed_weights(graphs[0].rpartition("/")[0])
+            self._weights(graphs[0].rpartition("/")[0])
 
-    def logged_contract(self, source: str) -> None:
-        """Download a contract that was logged with a model but not beside its graph, unless the folder has one."""
-        for folder in () if (self.directory / CONTRACT_NAME).exists() else companion_folders(self.client, source):
-            for address, name in source_files(self.client, folder, self.tracking_uri).items():
-                if name == CONTRACT_NAME:
-                    return self.contract(address)
-        return None
+    def own_contract(self, source: str, validated: str | None = None) -> None:
+        """Leave the contract that came with the model in `contract.json`, so that readers need not open the graph.
+
+        A logged file takes precedence over an embedded contract, which is then left beside it.
+
+        Args:
+            validated: the digest of the contract that the version was validated with, if it has been.
+        """
+        from heimdall.inference.contract.document import METADATA_KEY  # noqa: PLC0415 - imports SciPy
+
+        file, overridden = self.directory / CONTRACT_NAME, self.directory / OVERRIDDEN_NAME
+        if embedded := self._structure().metadata.get(METADATA_KEY):
+            overridden.write_bytes(embedded.encode())
+        is_settled = file.exists() or (embedded and file_digest(overridden) == validated)
+        if not is_settled and (logged := self._logged_contract(source)):
+            self.contract(logged)
+        elif embedded and not file.exists():
+            overridden.rename(file)
 
     def contract(self, address: str) -> None:
         """Download a contract, in place of any that the folder has."""
         check_source(address, self.tracking_uri)
         self._download(address, self.directory / CONTRACT_NAME)
 
-    def extract_contract(self) -> None:
-        """Copy the embedded contract into a file, beside any that the version has. Readers need not open the graph."""
-        from heimdall.inference.contract.document import METADATA_KEY  # noqa: PLC0415 - imports SciPy
+    def _logged_contract(self, source: str) -> str | None:
+        """Return the address of a contract that was logged with a model, but not beside its graph."""
+        for folder in companion_folders(self.client, source):
+            for address, file in self._list(folder).items():
+                if file.name == CONTRACT_NAME:
+                    return address
+        return None
 
-        file = self.directory / CONTRACT_NAME
-        if embedded := self._structure().metadata.get(METADATA_KEY):
-            (file.with_name(OVERRIDDEN_NAME) if file.exists() else file).write_bytes(embedded.encode())
+    def _list(self, source: str) -> dict[str, ListedFile]:
+        return source_files(self.client, source, self.tracking_uri)
 
     def _structure(self) -> OnnxFile:
-        from worker.rollout.onnx_file import OnnxFile, read_onnx  # noqa: PLC0415 - the service never imports onnx
+        from worker.rollout.onnx_file import structure_of  # noqa: PLC0415 - the service never imports onnx
 
-        try:
-            return read_onnx(self.directory / MODEL_NAME)
-        except ValueError:  # Whoever loads the file will say what is wrong with it.
-            return OnnxFile([], [])
+        return structure_of(self.directory / MODEL_NAME)
 
-    def _embed_weights(self, folder: str) -> None:
-        from worker.rollout.onnx_file import embed_weights  # noqa: PLC0415 - the service never imports onnx
+    def _check_room(self, coming_bytes: int, present_bytes: int = 0) -> None:
+        self.room.check(self.label, present_bytes + coming_bytes)
+        check_disk(self.label, coming_bytes, self.directory)
 
-        locations = {location for _, location in self._structure().external}
-        if not locations:
-            return
-        model = self.directory / MODEL_NAME
-        with tempfile.TemporaryDirectory(dir=self.directory) as staging:
-            weights = {location: Path(staging, location) for location in locations}
-            for location, file in weights.items():
-                self._download(self._weights_address(folder, location), file)
-            graph = model.replace(Path(staging, MODEL_NAME))
-            try:
-                embed_weights(graph, model)
-            except ValueError as error:
-                raise NoWeights(f"the weights of {self.label} cannot be embedded: {error}") from error
-            write_receipt(self.directory, joint_digest(graph, weights))
-
-    def _weights_address(self, folder: str, location: str) -> str:
-        """Return the address of a file of weights, which must be in the graph's folder or in a subfolder."""
-        relative = PurePosixPath(location.replace("\\", "/"))
-        address, local = f"{folder}/{relative}", local_path(folder)
-        leaves_by_link = local is not None and not (local / relative).resolve().is_relative_to(local.resolve())
-        if relative.is_absolute() or ".." in relative.parts or leaves_by_link:
-            raise NoWeights(f"{self.label} takes weights from {location!r:.200}, which is outside its own folder")
-        if address not in source_files(self.client, address.rpartition("/")[0], self.tracking_uri):
-            raise NoWeights(f"{self.label} lacks the file {location!r:.200}, which holds its weights: log it again")
-        return address
+    def _weights(self, folder: str) -> None:
+        """Download the graph's files of weights, which must be in its own folder or in a subfolder."""
+        structure = self._structure()
+        weights = structure.weights
+        addresses = {
+            location: f"{folder}/{weights_place(self.label, location, local_path(folder))}" for location in weights
+        }
+        listed: dict[str, ListedFile] = {}
+        for subfolder in {address.rpartition("/")[0] for address in addresses.values()}:
+            listed |= self._list(subfolder)
+        for location, address in addresses.items():
+            if address not in listed:
+                raise missing_weights(self.label, location)
+        graph_bytes = (self.directory / MODEL_NAME).stat().st_size
+        self._check_room(sum(listed[address].size for address in addresses.values()), graph_bytes)
+        for location, address in addresses.items():
+            self._download(address, self.directory / location)
+        check_weights(self.label, self.directory, weights)
+        note_weights(self.directory, weights)
+        if structure.has_external_parameters:
+            rewrite_graph(self.directory, with_parameters(self.label, self.directory / MODEL_NAME))
 
     @file_transfer()
     def _download(self, address: str, file: Path) -> None:

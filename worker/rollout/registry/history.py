@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from worker.rollout.plan import FAILED_TAG, LOADED_TAG, PREVIOUS_TAG, SERVED_TAG, served_rank
 from worker.rollout.registry.mlflow_library import NOT_READABLE, all_pages, ignoring
+from worker.rollout.registry.removal import remove_tag, tags_of
 
 OWNER_TAG: Final = "heimdall.history_of.v1"
 """Tag that names the version whose history the tags tell: `NUMBER@CREATED_MS`, which survives a renamed model."""
@@ -31,21 +32,21 @@ class History:
     def own_tags(self, model_version: Any) -> dict[str, str]:
         """Return a version's tags, without the history that it was copied with."""
         copied = self._copied(model_version)
-        return {name: value for name, value in model_version.tags.items() if name not in copied}
+        return {name: value for name, value in tags_of(model_version).items() if name not in copied}
 
     def claim(self, version: str) -> Any:
-        """Delete a version's copied history, mark what remains as its own, and return the version."""
+        """Remove a version's copied history, mark what remains as its own, and return the version."""
         model_version = self.client.get_model_version(self.name, version)
         if model_version.tags.get(OWNER_TAG) == _identity(model_version):
             return model_version
         for name in self._copied(model_version):
-            self.client.delete_model_version_tag(self.name, version, name)
+            remove_tag(self.client, self.name, version, name)
         self.client.set_model_version_tag(self.name, version, OWNER_TAG, _identity(model_version))
         return self.client.get_model_version(self.name, version)
 
     def note_served(self, version: str, *, again: bool = True) -> None:
         """Give a version the highest rank of those that `heimdall ctl` saw serve. `again` also raises an old rank."""
-        if SERVED_TAG not in self.claim(version).tags or again:
+        if SERVED_TAG not in tags_of(self.claim(version)) or again:
             self._rank_last(version, SERVED_TAG, self._all_tags())
 
     def note_loaded(self, version: str) -> None:
@@ -54,7 +55,7 @@ class History:
         A version that was promoted in MLflow for the first time also gets its predecessor, to be rolled back to. One
         that returns gets none, because the version before it was probably taken back.
         """
-        is_new = self.claim(version).tags.keys().isdisjoint(_HISTORY_TAGS)
+        is_new = tags_of(self.claim(version)).keys().isdisjoint(_HISTORY_TAGS)
         tags = self._all_tags()
         if is_new and (previous := _last_served(tags, besides=version)) is not None:
             self.client.set_model_version_tag(self.name, version, PREVIOUS_TAG, previous)
@@ -77,7 +78,7 @@ class History:
 
     def _copied(self, model_version: Any) -> list[str]:
         """Return the names of the tags that tell another version's history."""
-        tags, original = model_version.tags, _COPY_SOURCE.fullmatch(model_version.source or "")
+        tags, original = tags_of(model_version), _COPY_SOURCE.fullmatch(model_version.source or "")
         history = [name for name in _HISTORY_TAGS if name in tags]
         if original is None or not history or tags.get(OWNER_TAG) == _identity(model_version):
             return []

@@ -98,6 +98,12 @@ def ignoring(codes: Container[str]) -> Iterator[None]:
             raise
 
 
+def is_forbidden(error: Exception) -> bool:
+    """Return whether MLflow's server has refused a request for its credentials, or for their permissions."""
+    is_mlflows = isinstance(error, load_mlflow().exceptions.MlflowException)
+    return is_mlflows and _REFUSED_LOGIN.search(f"{getattr(error, 'error_code', '')}: {error}") is not None
+
+
 def all_pages(search: Callable[..., Any], *arguments: Any) -> Iterator[Any]:
     """Yield all results of a paginated MLflow search."""
     page = search(*arguments)
@@ -139,7 +145,7 @@ def _server_remedy(error: Any, uri: str) -> str:
     message = error.message
     if "Invalid Host header" in message:
         return _ALLOW_HOST
-    if uri.startswith("http") and _REFUSED_LOGIN.search(f"{error.error_code}: {message}"):
+    if uri.startswith("http") and is_forbidden(error):
         return _REFUSES_CREDENTIALS
     # MLflow's client drops the status of a JSON answer.
     if isinstance(error, load_mlflow().exceptions.RestException) and "error_code" not in error.json:

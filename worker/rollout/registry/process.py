@@ -6,7 +6,7 @@ this affects the worker, which kills the child if it does not respond in time. T
 without MLflow, so no child runs while the registry is unchanged.
 """
 
-import shutil
+import math
 import tempfile
 import threading
 import time
@@ -21,14 +21,18 @@ from worker.rollout.manifest import Manifest
 from worker.rollout.plan import RegistryView, VersionRecord
 from worker.rollout.registry import calls
 from worker.rollout.registry.fingerprint import LastView, parse_view, registry_fingerprint
+from worker.rollout.room import DiskTooSmall, Room
 from worker.runtime import child
 from worker.runtime.errors import Unavailable
+from worker.runtime.memory import free_bytes
 
 IDLE_S: Final = 10.0
 """Idle time in seconds after which the child process is killed.
 
 The time is long enough for one child to handle all steps of a promotion.
 """
+_CLIENT_BYTES: Final = 1 << 30
+"""The memory that the child may use beyond a model's limit, for MLflow, an object store's client and their threads."""
 
 
 class RegistryProcess:
@@ -42,11 +46,20 @@ class RegistryProcess:
         look_s: timeout in seconds for reading the registry or tagging a version.
         download_s: timeout in seconds for a download.
         kept: optional cache file for the last snapshot. With it, a restart needs no child if the registry is unchanged.
+        model_bytes: the memory limit for validating a version. It also limits the child, which parses the graph.
     """
 
-    def __init__(
-        self, tracking_uri: str, name: str, *, look_s: float, download_s: float, kept: Path | None = None
+    def __init__(  # noqa: PLR0913 - one argument per setting
+        self,
+        tracking_uri: str,
+        name: str,
+        *,
+        look_s: float,
+        download_s: float,
+        kept: Path | None = None,
+        model_bytes: int | None = None,
     ) -> None:
+        self._model_bytes = model_bytes
         self._settings = {"tracking_uri": tracking_uri, "name": name}
         self._look_s = look_s
         self._download_s = download_s
@@ -131,6 +144,10 @@ class RegistryProcess:
         """Check that the user may set tags on a version. Raises the same errors as `mark_failed`."""
         self._ask("try_tagging", self._look_s, version=version)
 
+    def try_storing(self, version: str) -> None:
+        """Check that the user may store a contract in a version's run. Raises the same errors as `mark_failed`."""
+        self._ask("try_storing", self._look_s, version=version)
+
     @contextmanager
     def download(self, record: VersionRecord) -> Iterator[Path]:
         """Download a version's files, and yield the temporary directory that holds them.
@@ -138,12 +155,14 @@ class RegistryProcess:
         Raises:
             ModelRejected, Unavailable: `Registry.fetch` failed or timed out.
         """
-        directory = Path(tempfile.mkdtemp(prefix="heimdall-model-"))  # Made with the mode 0700.
-        try:
-            self._ask("fetch", self._download_s, record=asdict(record), directory=str(directory))
-            yield directory
-        finally:
-            shutil.rmtree(directory, ignore_errors=True)
+        with tempfile.TemporaryDirectory(prefix="heimdall-model-", ignore_cleanup_errors=True) as name:
+            self.fetch(record, Path(name))
+            yield Path(name)
+
+    def fetch(self, record: VersionRecord, directory: Path) -> None:
+        """Download a version's files into a folder, unless it cannot fit into memory. Raises as `download` does."""
+        room = Room(self._model_bytes or math.inf, free_bytes())
+        self._ask("fetch", self._download_s, record=asdict(record), directory=str(directory), room=asdict(room))
 
     def close(self) -> None:
         """Kill the child permanently. Any call in progress and all later calls raise `Unavailable`."""
@@ -204,6 +223,8 @@ class RegistryProcess:
         self._child = running = child.start(calls.__name__)
         if self._closed:  # `close` may have come before there was a child to kill.
             running.kill()
+        if self._model_bytes is not None:
+            running.limit_memory(self._model_bytes + _CLIENT_BYTES)
         self._call(running, "prepare", child.START_S, {})  # Importing MLflow does not count as the registry's time.
         return running
 
@@ -220,6 +241,8 @@ def _unpacked(answer: child.Line) -> Any:
     """Return the result that a child has sent, or raise its error."""
     if "rejected" in answer:
         raise ModelRejected(answer["rejected"])
+    if "disk_too_small" in answer:
+        raise DiskTooSmall(answer["disk_too_small"])
     if "unavailable" in answer:
         raise Unavailable(answer["unavailable"])
     return answer["answer"]

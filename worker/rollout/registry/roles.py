@@ -8,16 +8,27 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from worker.rollout.plan import CANARY, PRODUCTION, SHADOW, SPLIT_TAG, WEIGHT_TAG, Split, VersionRecord, percent_in
+from worker.rollout.registry.removal import ENDED_TAG, has_ended, tags_of
 
-ROLES: Final = (PRODUCTION, CANARY, SHADOW)
+TRIAL_ROLES: Final = (CANARY, SHADOW)
+ROLES: Final = (PRODUCTION, *TRIAL_ROLES)
 PRODUCTION_STAGE: Final = "Production"
 ARCHIVED_STAGE: Final = "Archived"
 _TRIAL_STAGE: Final = "Staging"
 
 
-def roles_of(model: Any, versions: Callable[[], Iterable[Any]]) -> dict[str, str]:
-    """Return the version in each role. `versions` lists the model's versions, and is called only if stages count."""
-    named = {str(alias): str(version) for alias, version in model.aliases.items()}
+def roles_of(model: Any, versions: Callable[[], Iterable[Any]], version_of: Callable[[str], Any]) -> dict[str, str]:
+    """Return the version in each role.
+
+    Args:
+        versions: lists the model's versions. It is called only if stages count.
+        version_of: reads one version.
+    """
+    named = {
+        str(alias): str(version)
+        for alias, version in model.aliases.items()
+        if alias not in TRIAL_ROLES or not has_ended(version_of(str(version)), alias)
+    }
     if PRODUCTION not in named:
         oldest_first = sorted(versions(), key=lambda version: int(version.version))
         named = {role: str(version.version) for version in oldest_first if (role := staged_role(version))} | named
@@ -28,7 +39,7 @@ def staged_role(model_version: Any) -> str | None:
     """Return the role that a version's stage asks for, if any."""
     if model_version.current_stage == PRODUCTION_STAGE:
         return PRODUCTION
-    if model_version.current_stage == _TRIAL_STAGE and WEIGHT_TAG in model_version.tags:
+    if model_version.current_stage == _TRIAL_STAGE and WEIGHT_TAG in tags_of(model_version):
         return SHADOW if percent_in(model_version.tags[WEIGHT_TAG]) == 0 else CANARY
     return None
 
@@ -36,9 +47,9 @@ def staged_role(model_version: Any) -> str | None:
 def passed_over(model: Any, roles: Mapping[str, str], canary: VersionRecord | None) -> Iterator[str]:
     """Yield a sentence for each mark of a registered model that seems to give a version a role, but does not."""
     marks = [
-        (str(version), f"the alias `{alias}`", alias.lower(), f"workers read only `{alias.lower()}`, in lower case")
+        (str(version), f"the alias `{alias}`", alias.lower(), _why_alias_is_void(alias))
         for alias, version in model.aliases.items()
-        if alias.lower() in ROLES
+        if alias.lower() in ROLES and not (alias in TRIAL_ROLES and str(version) == roles.get(PRODUCTION))
     ]
     marks += [
         (str(latest.version), f"the stage {PRODUCTION_STAGE}", PRODUCTION, f"the alias `{PRODUCTION}` takes precedence")
@@ -50,6 +61,12 @@ def passed_over(model: Any, roles: Mapping[str, str], canary: VersionRecord | No
             yield f"version {version} has {mark}, but does not serve as {role}, because {reason}"
     if canary is not None:
         yield from _unreadable_tags(canary)
+
+
+def _why_alias_is_void(alias: str) -> str:
+    if alias in TRIAL_ROLES:
+        return f"its trial ended when it went into production, as its tag {ENDED_TAG.format(role=alias)} says"
+    return f"workers read only `{alias.lower()}`, in lower case"
 
 
 def _unreadable_tags(canary: VersionRecord) -> Iterator[str]:

@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import url2pathname
 
 from heimdall.errors import ModelRejected
-from worker.rollout.registry.mlflow_library import all_pages, load_mlflow
+from worker.rollout.registry.mlflow_library import NOT_READABLE, all_pages, ignoring, load_mlflow
 
 _STORES: Final = frozenset({"abfs", "abfss", "b2", "dbfs", "gs", "hdfs", "r2", "s3", "viewfs", "wasb", "wasbs"})
 _LOCAL: Final = frozenset({"", "file"})
@@ -23,11 +23,24 @@ _PROXY: Final = "mlflow-artifacts"
 """URI scheme of artifacts proxied by an MLflow server. A URI without a host refers to the registry's server."""
 _MAX_REFERENCES: Final = 4
 _MODEL_ID: Final = re.compile(r"m-[0-9a-f]{32}")
+_MODEL_FOLDER: Final = re.compile(rf"/models/(?P<id>{_MODEL_ID.pattern})/artifacts$")
+_NO_LOGGED_MODELS: Final = frozenset({"ENDPOINT_NOT_FOUND"})
+"""How a server of MLflow 2 answers a search for logged models."""
 _PLAIN_NAME: Final = re.compile(r"[\w.-]+")
 
 
-def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
-    """Return the names of a version's files, keyed by URI. `source` may be a folder or the model file itself.
+class ListedFile(NamedTuple):
+    """A file in an artifact store. Its size is 0 if the store does not tell it."""
+
+    name: str
+    size: int
+
+
+def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, ListedFile]:
+    """Return a version's files, keyed by URI. `source` may be a folder or the model file itself.
+
+    MLflow 3 stores a logged model apart from the files that its run has logged under the same name. For `runs:/`, both
+    are listed.
 
     Args:
         client: the MLflow client for the registry.
@@ -35,18 +48,30 @@ def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
     Raises:
         ModelRejected: see `check_source`.
     """
+    found: dict[str, ListedFile] = {}
     for address in _addresses(client, source.rstrip("/"), _MAX_REFERENCES):
         check_source(address, tracking_uri)
-        listed = load_mlflow().artifacts.list_artifacts(artifact_uri=address, tracking_uri=tracking_uri)
-        if listed:
-            names = [str(file.path).rsplit("/", 1)[-1] for file in listed if not file.is_dir]
-            return {f"{address}/{name}": name for name in names}
-        if address.endswith(".onnx"):
-            folder, _, name = address.rpartition("/")
-            # A file of a run may be among the run's own files, or among those of a model that it has logged.
-            if not source.startswith("runs:") or address in source_files(client, folder, tracking_uri):
-                return {address: name}
-    return {}
+        files = _listed(address, tracking_uri)
+        if not files and address.endswith(".onnx"):
+            files = _single_file(address, tracking_uri, may_be_elsewhere=source.startswith("runs:"))
+        found |= files
+        if any(file.name.endswith(".onnx") for file in files.values()):
+            break
+    return found
+
+
+def _listed(folder: str, tracking_uri: str) -> dict[str, ListedFile]:
+    entries = load_mlflow().artifacts.list_artifacts(artifact_uri=folder, tracking_uri=tracking_uri)
+    sizes = {str(entry.path).rsplit("/", 1)[-1]: entry.file_size or 0 for entry in entries if not entry.is_dir}
+    return {f"{folder}/{name}": ListedFile(name, size) for name, size in sizes.items()}
+
+
+def _single_file(address: str, tracking_uri: str, *, may_be_elsewhere: bool) -> dict[str, ListedFile]:
+    """List one file. A file of a run may be among the run's own files, or among those of a model that it has logged."""
+    folder, _, name = address.rpartition("/")
+    if file := _listed(folder, tracking_uri).get(address):
+        return {address: file}
+    return {} if may_be_elsewhere else {address: ListedFile(name, 0)}  # Its download says what is wrong.
 
 
 def companion_folders(client: Any, source: str) -> list[str]:
@@ -55,13 +80,22 @@ def companion_folders(client: Any, source: str) -> list[str]:
     They are the graph's own folder, that of `log_model(extra_files=…)`, and that of `log_artifact` in the same run.
     """
     folder = source.rpartition("/")[0] if source.endswith(".onnx") else source.rstrip("/")
-    model = _logged_model_of(client, folder)
+    model = _logged_model_of(client, folder) or _logged_model_at(client, folder)
     if model is None:
         return [folder, f"{folder}/extra_files"]
     folders = [model.artifact_location, f"{model.artifact_location}/extra_files"]
     with suppress(load_mlflow().exceptions.MlflowException):  # There may be no run.
         folders.append(f"{client.get_run(model.source_run_id).info.artifact_uri}/{model.name}")
     return folders
+
+
+def _logged_model_at(client: Any, folder: str) -> Any:
+    """Return the logged model whose files are in a folder, or None. A version's download URI is such a folder."""
+    if named := _MODEL_FOLDER.search(folder):
+        with ignoring(NOT_READABLE):
+            if (model := client.get_logged_model(named["id"])).artifact_location.rstrip("/") == folder:
+                return model
+    return None
 
 
 def local_path(address: str) -> Path | None:
@@ -104,13 +138,7 @@ def _logged_model_of(client: Any, source: str) -> Any:
         return client.get_logged_model(first)
     if scheme != "runs":
         return None
-    run = client.get_run(first)
-    try:
-        return next(_logged_models(client, run.info, rest.partition("/")[0]), None)
-    except load_mlflow().exceptions.MlflowException as error:
-        if error.error_code == "ENDPOINT_NOT_FOUND":  # A server of MLflow 2.
-            return None
-        raise
+    return next(_logged_models(client, client.get_run(first).info, rest.partition("/")[0]), None)
 
 
 def _logged_models(client: Any, run: Any, name: str | None = None) -> Iterator[Any]:
@@ -119,8 +147,9 @@ def _logged_models(client: Any, run: Any, name: str | None = None) -> Iterator[A
     conditions = [f"source_run_id = '{run.run_id}'"]
     if name is not None and _PLAIN_NAME.fullmatch(name):
         conditions.append(f"name = '{name}'")
-    logged = all_pages(client.search_logged_models, [run.experiment_id], " AND ".join(conditions))
-    return (model for model in logged if model.source_run_id == run.run_id and name in (None, model.name))
+    with ignoring(_NO_LOGGED_MODELS):
+        logged = all_pages(client.search_logged_models, [run.experiment_id], " AND ".join(conditions))
+        yield from (model for model in logged if model.source_run_id == run.run_id and name in (None, model.name))
 
 
 def _addresses(client: Any, source: str, references: int) -> Iterator[str]:
@@ -141,7 +170,7 @@ def _run_addresses(client: Any, path: str) -> Iterator[str]:
     run_id, _, name = path.partition("/")
     run = client.get_run(run_id).info
     yield f"{run.artifact_uri.rstrip('/')}/{name}"
-    # MLflow 3 keeps a logged model apart from its run. Servers of MLflow 2 lack this search.
+    # MLflow 3 keeps a logged model apart from its run.
     model_name, _, file = name.partition("/")
     for model in _logged_models(client, run, model_name):
         yield f"{model.artifact_location.rstrip('/')}/{file}"

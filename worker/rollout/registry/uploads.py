@@ -1,6 +1,5 @@
 """Store models and contracts among the artifacts of MLflow runs."""
 
-import shutil
 import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
@@ -18,6 +17,7 @@ from worker.rollout.registry.mlflow_library import (
     translated,
 )
 from worker.rollout.registry.sources import check_server
+from worker.rollout.version_files import gather
 
 _CONTRACTS: Final = "heimdall/contracts"
 """Folder of a run's artifacts in which each contract has a subfolder, named after its digest."""
@@ -63,6 +63,11 @@ class Uploader:
         self._upload(run, {CONTRACT_NAME: contract}, folder)
         return f"{run.artifact_uri.rstrip('/')}/{folder}/{CONTRACT_NAME}"
 
+    def try_editing(self, run_id: str | None) -> None:
+        """Write a run's name again, which needs the same permission as storing a file in it."""
+        if (run := self._active_run(run_id)) is not None:
+            self.client.set_tag(run.run_id, "mlflow.runName", run.run_name)
+
     def _active_run(self, run_id: str | None) -> Any:
         with ignoring(NOT_THERE):
             if run_id and (run := self.client.get_run(run_id).info).lifecycle_stage == "active":
@@ -81,8 +86,7 @@ class Uploader:
     def _upload(self, run: Any, files: Mapping[str, Path], folder: str | None) -> None:
         check_server(run.artifact_uri, self.tracking_uri)
         with tempfile.TemporaryDirectory() as staging:
-            for name, file in files.items():
-                shutil.copy(file, Path(staging, name))
+            gather(files, Path(staging))
             try:
                 self.client.log_artifacts(run.run_id, staging, folder)
             except Exception as error:

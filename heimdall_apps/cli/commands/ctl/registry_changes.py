@@ -26,6 +26,7 @@ from worker.rollout.plan import (
     served_rank,
     trial_started_ms,
 )
+from worker.rollout.registry.removal import ENDED_TAG
 from worker.rollout.registry.roles import staged_role
 
 
@@ -87,6 +88,7 @@ class Rollouts(UndoableRegistry):
 
     def assign(self, role: str, version: str) -> None:
         """Point an alias to a new version, without any check."""
+        self._ask(lambda: self._tag(self._version(version), ENDED_TAG.format(role=role), None))
         self._ask(lambda: self._point(role, version))
 
     def end(self, part: str) -> Change:
@@ -199,6 +201,7 @@ class Rollouts(UndoableRegistry):
             return messages
         if before is not None and staged_role(replaced := self._version(before)) == part:
             messages += self._tag(replaced, WEIGHT_TAG, None)  # Its stage would give it the role back later.
+        self._tag(self._version(version), ENDED_TAG.format(role=part), None)
         if self._roles().get(part) != version:
             self._point(part, version)
         return [*messages, f"{part} is version {version}, was {before or 'none'}"]
@@ -220,7 +223,7 @@ class Rollouts(UndoableRegistry):
             )
 
     def _end(self, part: str) -> list[str]:
-        version = self._roles().get(part)
+        version = self._roles().get(part) or self._aliases().get(part)  # Workers may have left an ended alias.
         return [] if version is None else self._take_role(part, version)
 
     def _take_role(self, part: str, version: str) -> list[str]:

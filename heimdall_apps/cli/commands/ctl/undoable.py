@@ -132,9 +132,6 @@ class UndoableRegistry(Registry):
         self._client().set_model_version_tag(self._name, model_version.version, name, value)
         return [f"version {model_version.version}: {name} = {value}"]
 
-    def _version(self, version: str) -> Any:
-        return self._client().get_model_version(self._name, version)
-
     def _aliases(self) -> dict[str, str]:
         """Return the version that each alias points to. Unlike `_view`, this ignores MLflow stages."""
         aliases = self._client().get_registered_model(self._name).aliases

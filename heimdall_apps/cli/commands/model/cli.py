@@ -23,7 +23,7 @@ from heimdall_apps.cli.commands.ctl.options import (
     check_version,
 )
 from heimdall_apps.cli.commands.model import options as o
-from heimdall_apps.cli.commands.model.check.command import check_model
+from heimdall_apps.cli.commands.model.check.command import Conditions, check_model
 from heimdall_apps.cli.commands.model.init.draft import draft_contract, show_questions
 from heimdall_apps.cli.commands.model.init.stated import Preset, Stated, parse_value
 from heimdall_apps.cli.commands.model.inputs import NoSuchModel, candidate, contract_at
@@ -54,11 +54,14 @@ def check(  # noqa: PLR0913 - a command's options
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     max_batch: o.MaxBatch = 32,
     run: o.RunOptions,
+    providers: o.ProviderOptions,
     json: Annotated[bool, option("--json", "Print the report as one line of JSON.")] = False,
 ) -> None:
     """Check a model's contract, graph, golden vectors, outputs and batching before it serves."""
     with _errors():
-        passed = check_model(model, contract, tracking_uri, max_batch, run.limits, json=json)
+        passed = check_model(
+            model, contract, tracking_uri, Conditions(max_batch, run.limits, providers.session), json=json
+        )
     if not passed:
         raise typer.Exit(ExitCode.FAILED)
 
@@ -103,7 +106,7 @@ def register(  # noqa: PLR0913 - a command's options
     if_empty: Annotated[
         bool, option("--if-empty", "Do nothing if the registered model already has a version.")
     ] = False,
-    embed: Annotated[bool, option("--embed", "Has no effect: external weights are always embedded.")] = False,  # noqa: ARG001
+    embed: Annotated[bool, option("--embed", "Has no effect: external weights are always stored too.")] = False,  # noqa: ARG001
     url: Url = DEFAULT_URL,
 ) -> None:
     """Check a model, and register it with its digest and contract. A version of --name keeps its number."""

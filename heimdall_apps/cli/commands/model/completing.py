@@ -1,6 +1,5 @@
 """The part of `heimdall model register` that completes a version of the serving model, instead of copying it."""
 
-import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,13 +8,14 @@ from pathlib import Path
 
 from heimdall.errors import ModelRejected
 from heimdall.inference.contract.document import METADATA_KEY
-from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
+from heimdall.inference.model.files import CONTRACT_NAME, file_digest
 from heimdall_apps.cli.commands.model.inputs import Candidate, structure
+from heimdall_apps.cli.console.messages import stderr
 from worker.rollout.completion.completer import Completer
 from worker.rollout.manifest import MANIFEST_TAG, Manifest
 from worker.rollout.plan import VersionRecord
 from worker.rollout.registry.client import Registry
-from worker.rollout.version_files import contract_path, find_change, stored_digest
+from worker.rollout.version_files import contract_path, find_change, gather, model_files, note_weights, stored_digest
 from worker.runtime.child import ChildLimits
 
 
@@ -51,17 +51,19 @@ def with_contract(
     completer = Completer(registry, registry.download, limits)
     with tempfile.TemporaryDirectory(prefix="heimdall-heir-") as name:
         directory = Path(name)
-        shutil.copyfile(found.model, directory / MODEL_NAME)
+        gather(model_files(found.model, found.weights), directory)
+        note_weights(directory, found.weights)
         own = (
             found.contract.read_bytes() if found.contract else structure(found).metadata.get(METADATA_KEY, "").encode()
         )
         if own:
             (directory / CONTRACT_NAME).write_bytes(own)
-        if donor is None:
-            assert found.version is not None, "only a version inherits by itself"
-            donor = completer.complete(directory, found.version).inherited_from
-        else:
-            completer.inherit(directory, found.version, registry.find(version=donor), is_tested=False)
+        with stderr().status("completing the contract"):
+            if donor is None:
+                assert found.version is not None, "only a version inherits by itself"
+                donor = completer.complete(directory, found.version).inherited_from
+            else:
+                completer.inherit(directory, found.version, registry.find(version=donor), is_tested=False)
         yield replace(found, contract=directory / CONTRACT_NAME, inherited_from=donor)
 
 
@@ -75,7 +77,7 @@ def record_manifest(found: Candidate, registry: Registry, record: VersionRecord)
     if found.contract is None:
         raise ModelRejected(f"version {record.version} has no contract: give one with --contract")
     manifest = Manifest(
-        digest=stored_digest(found.model),
+        digest=stored_digest(found.model.parent),
         contract_digest=file_digest(found.contract),
         inherited_from=found.inherited_from,
     )

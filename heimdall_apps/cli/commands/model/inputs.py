@@ -4,13 +4,14 @@ import os
 import re
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
 import orjson
 from pydantic import ValidationError
+from rich.text import Text
 
 from heimdall.errors import ModelRejected
 from heimdall.errors.jobs import JobError
@@ -23,10 +24,11 @@ from heimdall.inference.parsing.reading import read_sigmf
 from heimdall.inference.parsing.recording import JobDataset
 from heimdall.inputs.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX
 from heimdall.wire.validation import explain
-from worker.rollout.onnx_file import OnnxFile, embed_weights, read_onnx
+from heimdall_apps.cli.console.messages import stderr
+from worker.rollout.onnx_file import OnnxFile, read_onnx, structure_of
 from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.registry.client import Registry
-from worker.rollout.registry.files import NoWeights
+from worker.rollout.version_files import NoWeights, check_weights, gather, hashing_once, model_digest, with_parameters
 
 _FORMS: Final = "models:/NAME@ALIAS or models:/NAME/VERSION, or, for a logged model, runs:/RUN/PATH or models:/m-ID"
 _LOGGED: Final = re.compile(r"runs:/+\w+(/.*)?|models:/+m-[0-9a-f]+/?")
@@ -44,7 +46,7 @@ class Candidate:
         version: the registry entry, or None for a local file or a logged model.
         metrics: metrics of the training run.
         lineage: tags that record the model's source in MLflow and its training run.
-        embedded: whether `model` is a temporary copy into which external weights were embedded.
+        weights: the files of its external weights, relative to the model's folder.
         inherited_from: the version from whose contract `contract` was derived, if any.
     """
 
@@ -54,8 +56,13 @@ class Candidate:
     version: VersionRecord | None = None
     metrics: dict[str, float] = field(default_factory=dict)
     lineage: dict[str, str] = field(default_factory=dict)
-    embedded: bool = False
+    weights: tuple[str, ...] = ()
     inherited_from: str | None = None
+
+    @property
+    def digest(self) -> str:
+        """The digest of the graph and its weights, as the registry would record it for a new version."""
+        return model_digest(self.model, self.weights)
 
 
 class NoSuchModel(Exception):
@@ -69,11 +76,11 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     Args:
         source: a path, `builtin`, `models:/NAME@ALIAS`, `models:/NAME/VERSION`, `runs:/RUN/PATH` or `models:/m-ID`.
         contract: contract file to use instead of the model's own.
-        weights: whether the weights are needed. If so, external weights are embedded in a temporary copy.
+        weights: whether any external weights are needed.
 
     Raises:
         NoSuchModel: the argument names no model, or a file cannot be read.
-        NoWeights: the other files cannot be read, or are too large.
+        NoWeights: they are missing or incomplete, or not in the model's folder.
         ModelRejected: the version does not have exactly one ONNX file, or a contract beside it is out of date.
         Unavailable: the registry does not answer.
     """
@@ -86,34 +93,36 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     else:
         provide = _registered
     with ExitStack() as exits:
-        found = exits.enter_context(provide(source, tracking_uri, weights=weights))
+        exits.enter_context(hashing_once())
+        with stderr().status(Text(f"reading {source}")):
+            found = exits.enter_context(provide(source, tracking_uri, weights=weights))
         if contract is None and not (found.version and found.version.digest):  # Its validation chose the contract.
             _refuse_override(found)
-        if weights and _has_weights_elsewhere(found.model):  # A download has embedded them already.
-            whole = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="heimdall-embed-")), MODEL_NAME)
-            try:
-                embed_weights(found.model, whole)
-            except ValueError as error:
-                raise NoWeights(f"{source}: its weights cannot be embedded: {error}") from error
-            found = replace(found, model=whole, embedded=True)
+        if weights:
+            found = exits.enter_context(_with_weights(found))
         yield replace(found, contract=contract or found.contract)
+
+
+@contextmanager
+def _with_weights(found: Candidate) -> Iterator[Candidate]:
+    """Yield a model with its external weights, as a temporary copy if ONNX Runtime cannot load its own files."""
+    file = structure_of(found.model)
+    check_weights(found.name, found.model.parent, file.weights)
+    if not file.has_external_parameters:  # A download has embedded them already.
+        yield replace(found, weights=tuple(file.weights))
+        return
+    with tempfile.TemporaryDirectory(prefix="heimdall-model-", ignore_cleanup_errors=True) as name:
+        graph = Path(name, MODEL_NAME)
+        graph.write_bytes(with_parameters(found.name, found.model))
+        remaining = tuple(structure_of(graph).weights)
+        gather({location: found.model.parent / location for location in remaining}, graph.parent)
+        yield replace(found, model=graph, weights=remaining)
 
 
 def _refuse_override(found: Candidate) -> None:
     """Raise ModelRejected if a contract's file that the user did not name would replace another inside the model."""
-    if found.contract is None:
-        return
-    try:
-        embedded = read_onnx(found.model).metadata.get(METADATA_KEY, "").encode()
-    except ValueError:  # Each command has its own way to say that this is no model.
-        return
-    refuse_override(found.contract, embedded)
-
-
-def _has_weights_elsewhere(model: Path) -> bool:
-    with suppress(ValueError):  # Each command has its own way to say that this is no model.
-        return bool(read_onnx(model).external)
-    return False
+    if found.contract is not None:
+        refuse_override(found.contract, structure_of(found.model).metadata.get(METADATA_KEY, "").encode())
 
 
 def structure(found: Candidate) -> OnnxFile:
@@ -189,10 +198,7 @@ def _lineage(source: str, run_id: str | None) -> dict[str, str]:
 def _contract_of(model: Path) -> Path | None:
     if contract_beside(model, has_embedded=False) is None:  # Then the model need not be read.
         return None
-    has_embedded = False
-    with suppress(ValueError):  # Each command has its own way to say that this is no model.
-        has_embedded = bool(read_onnx(model).metadata.get(METADATA_KEY))
-    return contract_beside(model, has_embedded=has_embedded)
+    return contract_beside(model, has_embedded=bool(structure_of(model).metadata.get(METADATA_KEY)))
 
 
 def contract_document(found: Candidate) -> Document:

@@ -78,7 +78,8 @@ def golden_contract(wanted: Wanted, messages: Console, report: InputReport) -> t
     expected = _expected(wanted.expected, len(inputs), contract)
     limits = {key: value for key, value in (("rtol", wanted.rtol), ("atol", wanted.atol)) if value is not None}
     vectors: list[Document] = [fields | {"expected": {}} | tolerances(contract, limits) for _, fields in inputs]
-    computed = _run(wanted, document, vectors, names)
+    with messages.status("running the model"):
+        computed = _run(wanted, document, vectors, names)
     all_reproduced = True
     for vector, name, got, stated in zip(vectors, names, computed, expected, strict=True):
         vector["expected"] = got if stated is None else stated

@@ -1,5 +1,6 @@
 """Options shared by the commands of `heimdall model`."""
 
+import os
 import sys
 from dataclasses import dataclass
 from enum import Enum, StrEnum
@@ -60,6 +61,40 @@ class RunOptions:
     def limits(self) -> ChildLimits:
         """The child process's resource limits, converted to seconds and bytes."""
         return ChildLimits(self.time_limit, self.memory_mib * _MEBIBYTE)
+
+
+@dataclass(frozen=True, slots=True)
+class ProviderOptions:
+    """The execution providers on which to run the model. By default, they are a worker's."""
+
+    providers: Annotated[
+        str,
+        option(
+            "--providers NAMES",
+            "ONNX Runtime's execution providers, in order of preference, separated by commas.",
+            envvar=["HEIMDALL_PROVIDERS", "ONNXRUNTIME_PROVIDERS"],
+        ),
+    ] = "CPUExecutionProvider"
+    provider_options: Annotated[
+        str, option("--provider-options JSON", "The options of each provider.", envvar="HEIMDALL_PROVIDER_OPTIONS")
+    ] = ""
+    provider_fallback: Annotated[
+        bool,
+        option("--provider-fallback", "Skip a provider that cannot start.", envvar="HEIMDALL_PROVIDER_FALLBACK"),
+    ] = False
+
+    @property
+    def session(self) -> dict[str, Any]:
+        """The choice, as `SessionOptions.in_child` takes it. Raise NoSuchModel if the options are not valid."""
+        from worker.config.aliases import overriding, provider_names  # noqa: PLC0415 - the settings import slowly
+        from worker.config.provider_options import parse_provider_options  # noqa: PLC0415
+
+        try:
+            options = parse_provider_options(self.provider_options)
+        except ValueError as error:
+            raise NoSuchModel(f"--provider-options {error}") from None
+        fallback = self.provider_fallback or overriding(os.environ).get("provider_fallback", False)
+        return {"providers": provider_names(self.providers), "fallback": fallback, "provider_options": options}
 
 
 class FileKind(Enum):

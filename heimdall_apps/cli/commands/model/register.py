@@ -9,7 +9,6 @@ from rich.console import Console
 
 from heimdall.client.transport.control import open_fleet
 from heimdall.errors import BrokerUnreachable, ModelRejected
-from heimdall.inference.model.files import file_digest
 from heimdall_apps.cli.commands.ctl.execution import NoWorkers, carry_out, promote
 from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, DEFAULT_TIMEOUT_S
 from heimdall_apps.cli.commands.ctl.order import Order
@@ -18,11 +17,11 @@ from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
 from heimdall_apps.cli.commands.ctl.status import OrderStatus
 from heimdall_apps.cli.commands.ctl.view import show as show_status
 from heimdall_apps.cli.commands.ctl.view import show_warnings
-from heimdall_apps.cli.commands.model.check.command import examine_in_child
+from heimdall_apps.cli.commands.model.check.command import Conditions, examine_in_child
 from heimdall_apps.cli.commands.model.check.report import show
 from heimdall_apps.cli.commands.model.completing import record_manifest, version_to_complete, with_contract
 from heimdall_apps.cli.commands.model.inputs import Candidate, NoSuchModel, candidate
-from heimdall_apps.cli.console.messages import silence_amqp
+from heimdall_apps.cli.console.messages import silence_amqp, stderr
 from worker.rollout.manifest import INHERIT_TAG
 from worker.rollout.plan import PRODUCTION, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.registry.client import Registry
@@ -116,10 +115,13 @@ def _add(found: Candidate, registry: Registry, wanted: Registration, console: Co
     metrics = found.metrics | wanted.metrics
     joins_production = wanted.alias is not None and _has_production(registry)
     alias = None if joins_production else wanted.alias
-    version = registry.register(found.model, contract=found.contract, alias=alias, metrics=metrics, tags=found.lineage)
+    with stderr().status("storing the model"):
+        version = registry.register(
+            found.model, contract=found.contract, alias=alias, metrics=metrics, tags=found.lineage
+        )
     if created is not None:
         console.print(f"Created a new registry {created}, because none existed.")
-    console.print(f"{wanted.name} version {version} is registered, {file_digest(found.model)}")
+    console.print(f"{wanted.name} version {version} is registered, {found.digest}")
     if TRAINING_RUN_TAG in found.lineage:
         console.print(f"Its tag {TRAINING_RUN_TAG} links it to the training run {found.lineage[TRAINING_RUN_TAG]}.")
     if wanted.inherit_contract:
@@ -214,7 +216,7 @@ def _refusal(registry: Registry, version: str, limits: ChildLimits) -> str | Non
 def _passes(found: Candidate, wanted: Registration, console: Console) -> bool:
     if wanted.max_batch is None:
         return True
-    report = examine_in_child(found, wanted.max_batch, wanted.limits)
+    report = examine_in_child(found, Conditions(wanted.max_batch, wanted.limits))
     show(report, console)
     if not report.passed:
         console.print("Nothing was registered.")

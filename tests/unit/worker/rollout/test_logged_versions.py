@@ -100,7 +100,7 @@ async def test_inherited_contract_outlives_the_version_that_gave_it(team, worker
 
 
 async def test_first_worker_can_restart_from_its_state_alone(team, tmp_path):
-    """The saved roll-out has the digest that the first validation made, and the cache has the embedded weights."""
+    """The saved roll-out has the digest that the first validation made, and the cache has the weights."""
     await Worker(team, tmp_path / "state").swapper.sync()
     shutil.rmtree(team.files("1"))
     cache = Worker(team, tmp_path / "state").cache
@@ -136,7 +136,7 @@ async def test_version_that_differs_is_refused_until_its_command_is_run(team, wo
     assert (worker.swapper.refusals, team.aliases()) == ({}, {})
 
 
-@pytest.mark.parametrize(("file", "reason"), [("net.onnx", "cannot load the model"), (WEIGHTS, "cannot be embedded")])
+@pytest.mark.parametrize(("file", "reason"), [("net.onnx", "cannot load the model"), (WEIGHTS, "are cut short")])
 async def test_file_that_is_cut_short_is_not_blamed_on_the_contract(team, worker, file, reason):
     """No command could serve it."""
     team.stage(team.log(retrained()), "Production")

@@ -36,7 +36,7 @@ def test_a_graph_is_read_as_the_onnx_package_reads_it(tmp_path, name):
     file = read_onnx(tmp_path / "m.onnx")
     assert [read(tensor) for tensor in file.inputs] == [said(value) for value in model.graph.input]
     assert [read(tensor) for tensor in file.outputs] == [said(value) for value in model.graph.output]
-    assert (file.opset, file.ir_version, file.external) == (14, 8, [])
+    assert (file.opset, file.ir_version, file.weights) == (14, 8, {})
 
 
 def test_metadata_and_producer_are_read():
@@ -100,7 +100,7 @@ def test_external_data_is_found_anywhere_in_the_graph(tmp_path, hidden):
     outputs = [helper.make_tensor_value_info("y", TensorProto.FLOAT, [4])]
     model = helper.make_model(helper.make_graph(nodes, "g", inputs, outputs, weights))
     (tmp_path / "m.onnx").write_bytes(model.SerializeToString())
-    assert set(read_onnx(tmp_path / "m.onnx").external) == {("hidden", "secrets.bin")}
+    assert list(read_onnx(tmp_path / "m.onnx").weights) == ["secrets.bin"]
 
 
 def test_external_data_in_a_function_is_found(tmp_path):
@@ -111,7 +111,7 @@ def test_external_data_in_a_function_is_found(tmp_path):
     model = helper.make_model(graph, functions=[function], opset_imports=[helper.make_opsetid("own", 1)])
     (tmp_path / "m.onnx").write_bytes(model.SerializeToString())
     file = read_onnx(tmp_path / "m.onnx")
-    assert file.external == [("hidden", "secrets.bin")]
+    assert list(file.weights) == ["secrets.bin"]
     assert file.opset is None
 
 

@@ -2,7 +2,7 @@ import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -103,6 +103,10 @@ class Cache:
     known: Rollout | None = None
     error: Exception | None = None
     refused: dict = field(default_factory=dict)
+
+    def turn(self, wanted, while_waiting):
+        """Do not wait, because no other process shares this fake."""
+        return nullcontext()
 
     @contextmanager
     def files(self, wanted):

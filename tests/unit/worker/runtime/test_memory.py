@@ -39,7 +39,7 @@ def test_memory_is_returned_without_an_error_while_the_worker_exits(monkeypatch:
     errors = []
     done = threading.Event()
     monkeypatch.setattr(memory, "DELAY_S", 0.0)
-    monkeypatch.setattr(memory, "_trim", done.set)
+    monkeypatch.setattr(memory, "trim", done.set)
 
     def on_error(_: asyncio.AbstractEventLoop, context: dict) -> None:
         errors.append(context["exception"])

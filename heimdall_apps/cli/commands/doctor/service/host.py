@@ -17,11 +17,10 @@ from uuid import uuid4
 
 import aiohttp
 import onnxruntime as ort
-from onnxruntime.datasets import get_example
 
 from heimdall.errors import ModelRejected, reason_of
 from heimdall.errors.jobs import ClaimMissing, JobError
-from heimdall.inference.model.session import OnnxSession
+from heimdall.inference.model.session import sample_session
 from heimdall_apps.cli.console.finding import Finding, Findings, Part
 from worker.config import Settings, ignored_variables, unknown_variables
 from worker.config.settings import variable_of
@@ -89,7 +88,7 @@ def _providers(settings: Settings, environment: Mapping[str, str]) -> Finding:
         )
         return report(what, f"{', '.join(missing)} is not available{consequence}", remedy)
     try:
-        OnnxSession(Path(get_example("sigmoid.onnx")), replace(load_options(settings).session, fallback=False))
+        sample_session(replace(load_options(settings).session, fallback=False))
     except ModelRejected as error:
         remedy = "check HEIMDALL_PROVIDER_OPTIONS, and the provider's libraries and driver"
         return report(what, f"{error}{consequence}", remedy)

@@ -8,6 +8,7 @@ from typing import Final
 
 from heimdall.errors import HeimdallError, ModelRejected
 from heimdall.infra.connection_advice import split_advice
+from heimdall_apps.cli.commands.doctor.service.model_room import MODEL, room_for
 from heimdall_apps.cli.console.finding import Finding, Findings, Part, State
 from worker.config import Settings
 from worker.factory import build_registry, load_options
@@ -15,10 +16,10 @@ from worker.rollout.completion.completer import Completer
 from worker.rollout.load.proof import load_proven
 from worker.rollout.plan import PRODUCTION, RegistryView, VersionRecord, plan_rollout, rollback_of, rollbacks_in
 from worker.rollout.registry.process import RegistryProcess
+from worker.rollout.version_files import stored_bytes
 from worker.runtime.errors import Unavailable
 
 REGISTRY: Final = Part("registry")
-MODEL: Final = Part("model")
 
 
 async def examine_models(settings: Settings) -> Findings:
@@ -42,6 +43,8 @@ async def examine_models(settings: Settings) -> Findings:
             yield REGISTRY.note("marks", mark, "give the version its role with `heimdall ctl`, or remove that mark")
         if PRODUCTION in view.aliases:
             yield await _tagging(registry, view.aliases[PRODUCTION])
+            async for finding in _storing(registry, view.aliases[PRODUCTION]):
+                yield finding
         for alias, version in view.aliases.items():
             if (rollback := rollback_of(version, view.records[version].tags)) is not None:
                 remedy = "heimdall ctl promote VERSION" if alias == PRODUCTION else f"heimdall ctl {alias} --off"
@@ -63,8 +66,19 @@ async def _tagging(registry: RegistryProcess, version: str) -> Finding:
             "the worker cannot tag versions, so a version that was rolled back would serve again after a restart: "
             f"{error}"
         )
-        return REGISTRY.note("tags", found, "allow the worker's MLflow user to edit this model's versions")
+        return REGISTRY.note("tags", found, "give the worker's MLflow user the permission EDIT on this model")
     return REGISTRY.well("tags", "versions can be tagged")
+
+
+async def _storing(registry: RegistryProcess, version: str) -> Findings:
+    """If versions may inherit a contract, check that the worker can store one. It goes into the version's run."""
+    try:
+        if await asyncio.to_thread(registry.allows_inheritance):
+            await asyncio.to_thread(registry.try_storing, version)
+            yield REGISTRY.well("contracts", "inherited contracts can be stored")
+    except HeimdallError as error:
+        found = f"the worker cannot store a contract, so a version that inherits one would not serve: {error}"
+        yield REGISTRY.note("contracts", found, "give the worker's MLflow user the permission EDIT on the experiment")
 
 
 def _roll_out(view: RegistryView) -> Finding:
@@ -96,22 +110,25 @@ async def _version(registry: RegistryProcess, record: VersionRecord, alias: str,
             yield MODEL.wrong(files, found, advice or _files_remedy(error))
             yield MODEL.skipped(load, "its files are not available")
             return
-        yield MODEL.well(files, f"{_size(directory)} bytes from {_scheme(record.source)}")
-        yield await _loaded(registry, directory, record, load, settings)
+        yield MODEL.well(files, f"{stored_bytes(directory)} bytes from {_scheme(record.source)}")
+        async for finding in _loaded(registry, directory, record, f"{alias} {record.version}", settings):
+            yield finding
 
 
 async def _loaded(
-    registry: RegistryProcess, directory: Path, record: VersionRecord, what: str, settings: Settings
-) -> Finding:
-    options = load_options(settings)
+    registry: RegistryProcess, directory: Path, record: VersionRecord, label: str, settings: Settings
+) -> Findings:
+    options, what = load_options(settings), f"load {label}"
     try:
         if record.digest is None:  # As at a worker's first validation, except that nothing is recorded.
             completer = Completer(registry, registry.download, options.proof, options.require_golden)
             record = record.with_manifest(await asyncio.to_thread(completer.complete, directory, record))
         version = await asyncio.to_thread(load_proven, directory, record, options)
-    except (ModelRejected, Unavailable) as error:
-        return MODEL.wrong(what, str(error), _version_remedy(record, str(error)))
-    return MODEL.well(what, f"validated; a full batch takes {version.model.session.full_batch_s * 1000:.0f} ms")
+    except (ModelRejected, Unavailable, OSError) as error:
+        yield MODEL.wrong(what, str(error), _version_remedy(record, str(error)))
+        return
+    yield MODEL.well(what, f"validated; a full batch takes {version.model.session.full_batch_s * 1000:.0f} ms")
+    yield room_for(label, stored_bytes(directory), version.validation_bytes, settings)
 
 
 def _version_remedy(record: VersionRecord, reason: str) -> str:
@@ -141,10 +158,6 @@ def _files_remedy(error: HeimdallError) -> str:
         "check that the worker has credentials for the artifact store, and can download from it within "
         "HEIMDALL_DOWNLOAD_TIMEOUT_S"
     )
-
-
-def _size(directory: Path) -> int:
-    return sum(path.stat().st_size for path in directory.iterdir())
 
 
 def _scheme(source: str) -> str:

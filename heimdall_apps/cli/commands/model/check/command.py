@@ -1,7 +1,7 @@
 """Run the checks of `heimdall model check` in a child process, and print the report."""
 
 import sys
-from dataclasses import asdict
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -11,13 +11,26 @@ from heimdall_apps.cli.commands.model.check.report import INTERIOR, Report, show
 from heimdall_apps.cli.commands.model.inputs import Candidate, candidate
 from heimdall_apps.cli.console.finding import Finding, State
 from heimdall_apps.cli.console.messages import stderr, stdout
-from worker.rollout.registry.files import NoWeights
+from worker.rollout.version_files import NoWeights
 from worker.runtime.child import ChildLimits, run_child
 
 
-def check_model(  # noqa: PLR0913 - a command's options
-    source: str, contract: Path | None, tracking_uri: str, max_batch: int, limits: ChildLimits, *, json: bool
-) -> bool:
+@dataclass(frozen=True, slots=True)
+class Conditions:
+    """How a model is run for its checks.
+
+    Attributes:
+        max_batch: the largest batch that a worker would run.
+        limits: resource limits of the child process.
+        session: the execution providers, as `SessionOptions.in_child` takes them. By default, that of the CPU.
+    """
+
+    max_batch: int
+    limits: ChildLimits
+    session: dict[str, Any] = field(default_factory=dict)
+
+
+def check_model(source: str, contract: Path | None, tracking_uri: str, conditions: Conditions, *, json: bool) -> bool:
     """Check a model, and print the report.
 
     Returns:
@@ -28,12 +41,10 @@ def check_model(  # noqa: PLR0913 - a command's options
     """
     try:
         with candidate(source, contract, tracking_uri) as found:
-            report = examine_in_child(found, max_batch, limits)
+            report = examine_in_child(found, conditions)
     except NoWeights as error:
         report = Report(source)
-        report.fail(
-            "file", str(error), "keep the weight files in the model's folder; a model version may have at most 2 GiB"
-        )
+        report.fail("file", str(error), "keep the whole files of weights in the model's folder, or in a subfolder")
     if json:
         sys.stdout.buffer.write(orjson.dumps(report.document(), option=orjson.OPT_APPEND_NEWLINE))
         sys.stdout.buffer.flush()
@@ -42,7 +53,7 @@ def check_model(  # noqa: PLR0913 - a command's options
     return report.passed
 
 
-def examine_in_child(found: Candidate, max_batch: int, limits: ChildLimits) -> Report:
+def examine_in_child(found: Candidate, conditions: Conditions) -> Report:
     """Check a model in a child process, since it may crash, hang or exhaust memory. Shows progress on a terminal."""
     report, begun = Report(found.name), "start"
     progress = stderr()
@@ -63,10 +74,11 @@ def examine_in_child(found: Candidate, max_batch: int, limits: ChildLimits) -> R
             "model": str(found.model),
             "contract": found.contract and str(found.contract),
             "version": found.version and asdict(found.version),
-            "embedded": found.embedded,
-            "max_batch": max_batch,
+            "weights": found.weights,
+            "max_batch": conditions.max_batch,
+            "session": conditions.session,
         }
-        ended = run_child("heimdall_apps.cli.commands.model.check.examine", order, limits, take)
+        ended = run_child("heimdall_apps.cli.commands.model.check.examine", order, conditions.limits, take)
     if ended.death is not None and begun == INTERIOR:
         report.skip(INTERIOR, f"not searched for hidden NaNs and inexact DFTs: the search {ended.death}")
     elif ended.death is not None:

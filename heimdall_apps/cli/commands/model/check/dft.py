@@ -9,7 +9,7 @@ from typing import Final
 import onnx
 
 from heimdall.inference.features.tensors import Tensors
-from heimdall_apps.cli.commands.model.check.probe import session_showing
+from heimdall_apps.cli.commands.model.check.probe import Probe
 from heimdall_apps.cli.commands.model.check.report import Report
 
 LONG: Final = 1000
@@ -20,15 +20,14 @@ _AXIS_AS_INPUT: Final = 20
 """The opset in which a DFT's axis became an input, with another default."""
 
 
-def check_dft(graph: onnx.ModelProto, feed: Tensors, shortest: int, report: Report) -> None:
-    """Warn of transforms of at least this length. Shapes may be dynamic, so the graph is run. `graph` is changed."""
-    nodes = [node for node in graph.graph.node if node.op_type in {"DFT", "STFT"}]
+def check_dft(probe: Probe, feed: Tensors, shortest: int, report: Report) -> None:
+    """Warn of transforms of at least this length. Shapes may be dynamic, so the graph is run. `probe` is changed."""
+    nodes = [node for node in probe.model.graph.node if node.op_type in {"DFT", "STFT"}]
     if not nodes:
         return
     names = [name for node in nodes for name in node.input if name]
-    values = dict(zip(names, session_showing(graph, names).run(names, feed), strict=True))
-    opset = max(entry.version for entry in graph.opset_import if entry.domain in {"", "ai.onnx"})
-    lengths = {_length(node, values, opset) for node in nodes}
+    values = dict(zip(names, probe.session_showing(names).run(names, feed), strict=True))
+    lengths = {_length(node, values, probe.opset) for node in nodes}
     if odd := sorted(length for length in lengths if length >= shortest and length.bit_count() > 1):
         report.warn(
             "DFT",

@@ -1,8 +1,5 @@
 """Run all model checks in dependency order, on files that are already available locally."""
 
-import shutil
-import sys
-import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import asdict
@@ -16,10 +13,9 @@ from heimdall.errors import ModelRejected
 from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.contract.inputs import LogMelInput
 from heimdall.inference.model.admission import Admission
-from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from heimdall.inference.model.graph import differences, names
 from heimdall.inference.model.model import Model
-from heimdall.inference.model.session import OnnxSession, SessionOptions
+from heimdall.inference.model.session import OnnxSession, SessionOptions, start_providers
 from heimdall.numerics.signal.spectrogram.log_mel import LogMel, empty_filters
 from heimdall_apps.cli.commands.model.check.answers import check_answers
 from heimdall_apps.cli.commands.model.check.document import read_document
@@ -29,24 +25,35 @@ from heimdall_apps.cli.commands.model.check.report import INTERIOR, Report
 from heimdall_apps.cli.commands.model.check.synthetic import Batch, batch_of, run_batch, synthetic_recordings
 from heimdall_apps.cli.commands.model.inputs import Candidate
 from heimdall_apps.cli.console.finding import State
-from worker.rollout.load.loading import LoadOptions, batch_buckets, load_version
-from worker.rollout.onnx_file import OnnxFile, external_data, read_onnx
+from worker.rollout.load.loading import validate
+from worker.rollout.load.warm_up import batch_buckets
+from worker.rollout.onnx_file import OnnxFile, read_onnx
 from worker.rollout.plan import VersionRecord
-from worker.rollout.version_files import find_change, stored_digest
+from worker.rollout.version_files import find_change, hashing_once, model_files, stored_digest, verify
 from worker.runtime.child import Line, Tell
 
 _REPEATS: Final = 3
+_SLOW_RUN_S: Final = 0.1
+"""Duration from which one run is timed well enough, because allocating its memory no longer matters."""
+_ON_CPU: Final = SessionOptions()
 _CHECKS: Final = ("file", "contract", "graph", "runtime", "features", "golden", "answers", "batch", "timing", "worker")
 _MEBIBYTE: Final = 1024 * 1024
 
 
-def examine(candidate: Candidate, max_batch: int, report: Report, begin: Callable[[str], None]) -> None:
+def examine(
+    candidate: Candidate,
+    max_batch: int,
+    report: Report,
+    begin: Callable[[str], None],
+    options: SessionOptions = _ON_CPU,
+) -> None:
     """Run every check whose prerequisites passed.
 
     Args:
         candidate: the model's files and registry entry.
         max_batch: largest batch that a worker would run.
         begin: called with the name of each check before it runs the model, which may crash the process.
+        options: the execution providers.
     """
     file = _check_file(candidate, report)
     inside = file.metadata if file else {}
@@ -54,7 +61,7 @@ def examine(candidate: Candidate, max_batch: int, report: Report, begin: Callabl
     if file and read:
         _check_graph(file, read[0], report)
     begin("runtime")
-    session = _load(candidate, file, report)
+    session = _load(candidate, options, report) if file else None
     computable = read is not None and _check_features(read[0], report)
     if file and session and read and computable and not _failed(report, "graph"):
         model = Model.of(read[0], session)
@@ -67,7 +74,7 @@ def examine(candidate: Candidate, max_batch: int, report: Report, begin: Callabl
         begin("answers")
         check_answers(model, file, read[0].limited(max_batch), report)
         begin("worker")
-        _as_a_worker(candidate, read[1], max_batch, report)
+        _as_a_worker(model, candidate, max_batch, report)
         begin(INTERIOR)  # Last, so that the verdict is complete even if this step exceeds a limit.
         check_interior(model, candidate.model, report, golden_fails=bool(read[0].golden) and _failed(report, "golden"))
     mentioned = {finding.what for finding in report.findings}
@@ -81,9 +88,9 @@ def _failed(report: Report, check: str) -> bool:
 
 
 def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
-    digest, as_stored = file_digest(candidate.model), stored_digest(candidate.model)
-    size = candidate.model.stat().st_size
-    report.facts = {"bytes": size, "digest": as_stored if candidate.version else digest}
+    size = sum(file.stat().st_size for file in model_files(candidate.model, candidate.weights).values())
+    digest = stored_digest(candidate.model.parent) if candidate.version else candidate.digest
+    report.facts = {"bytes": size, "digest": digest}
     if candidate.version is not None:
         _check_version(candidate.version, candidate.model, report)
     try:
@@ -96,11 +103,7 @@ def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
         )
         return None
     report.facts |= {"opset": file.opset, "ir_version": file.ir_version, "producer": file.producer}
-    if file.external:
-        report.fail("file", external_data(file), "export it as one file")
-        return file
-    is_embedded = candidate.embedded or as_stored != digest
-    weights = "weights in external files, which Heimdall will embed" if is_embedded else "weights inside"
+    weights = "weights in external files" if file.weights else "weights inside"
     report.ok("file", f"{_megabytes(size)}, opset {file.opset}, IR {file.ir_version}, {weights}")
     return file
 
@@ -126,17 +129,16 @@ def _check_graph(file: OnnxFile, contract: ModelContract, report: Report) -> Non
         report.ok("graph", f"it matches the contract; inputs: {names(file.inputs)}; outputs: {names(file.outputs)}")
 
 
-def _load(candidate: Candidate, file: OnnxFile | None, report: Report) -> OnnxSession | None:
-    if file is None or file.external:
-        return None  # Loading would read the external files.
+def _load(candidate: Candidate, options: SessionOptions, report: Report) -> OnnxSession | None:
     try:
-        session = OnnxSession(candidate.model, SessionOptions())
+        session = OnnxSession(candidate.model, options)
     except ModelRejected as error:
-        report.fail(
-            "runtime", str(error), "export with an opset that this ONNX Runtime supports, and without custom operators"
-        )
+        remedy = "export with an opset that this ONNX Runtime supports, and without custom operators"
+        report.fail("runtime", str(error), remedy if options.is_cpu_only else f"check --providers, or {remedy}")
         return None
-    report.ok("runtime", "ONNX Runtime loads it")
+    report.ok(
+        "runtime", "ONNX Runtime loads it" + ("" if options.is_cpu_only else f" on {', '.join(session.providers)}")
+    )
     return session
 
 
@@ -195,57 +197,60 @@ def _time(model: Model, max_batch: int, report: Report, begin: Callable[[str], N
                 "dynamic batch axis",
             )
             return
+    where = "on one thread" if model.session.is_cpu_only else f"on {model.session.providers[0]}"
     shown = ", ".join(f"{size}: {ms:.3g} ms" for size, ms in runs.items())
     report.ok(
         "timing",
-        f"features take {features_ms:.3g} ms per item; ONNX run time by batch size, on one thread: {shown}",
+        f"features take {features_ms:.3g} ms per item; ONNX run time by batch size, {where}: {shown}",
         features_ms=features_ms,
         run_ms={str(size): ms for size, ms in runs.items()},
     )
 
 
 def _median_ms(model: Model, batch: Batch) -> float:
-    run_batch(model, batch)  # The first run of a size allocates memory.
-    taken = []
-    for _ in range(_REPEATS):
-        started = time.perf_counter()
-        run_batch(model, batch)
-        taken.append(time.perf_counter() - started)
-    return float(np.median(taken)) * 1e3
+    first_s = _run_s(model, batch)  # It allocates memory, and on a GPU it also chooses the kernels.
+    is_enough = model.session.is_cpu_only and len(batch) > 1 and first_s >= _SLOW_RUN_S
+    return 1e3 * (first_s if is_enough else float(np.median([_run_s(model, batch) for _ in range(_REPEATS)])))
 
 
-def _as_a_worker(candidate: Candidate, contract: bytes, max_batch: int, report: Report) -> None:
-    """Load the model exactly as a worker does, from the same files."""
-    with tempfile.TemporaryDirectory(prefix="heimdall-check-") as name:
-        directory = Path(name)
-        if sys.platform == "win32":  # Only administrators may create links there.
-            shutil.copyfile(candidate.model, directory / MODEL_NAME)
-        else:
-            (directory / MODEL_NAME).symlink_to(candidate.model.resolve())
-        (directory / CONTRACT_NAME).write_bytes(contract)
-        record = VersionRecord("", "", "", file_digest(candidate.model), "", None, 0)
+def _run_s(model: Model, batch: Batch) -> float:
+    started = time.perf_counter()
+    run_batch(model, batch)
+    return time.perf_counter() - started
+
+
+def _as_a_worker(model: Model, candidate: Candidate, max_batch: int, report: Report) -> None:
+    """Validate the model exactly as a worker does."""
+    try:
         if candidate.version is not None and _failed(report, "digest"):
-            record = candidate.version
-        try:
-            load_version(directory, record, LoadOptions(max_batch))
-        except ModelRejected as error:
-            report.fail("worker", f"a worker would reject the model: {error}", "see the checks above")
-            return
+            verify(candidate.model.parent, candidate.version)
+        model.session.check(model.contract)
+        validate(model, max_batch)
+    except ModelRejected as error:
+        report.fail("worker", f"a worker would reject the model: {error}", "see the checks above")
+        return
     if report.passed:
         report.ok("worker", f"a worker can load the model, with HEIMDALL_MAX_BATCH_SIZE={max_batch}")
     else:
         report.skip("worker", "no verdict: a worker's own validation does not include the checks that failed")
 
 
+def prepare(order: Line) -> None:
+    """Load the providers' libraries in the child process, before its limits apply."""
+    start_providers(SessionOptions.in_child(order["session"]))
+
+
+@hashing_once()
 def work(order: Line, tell: Tell) -> None:
     """Run the checks in the child process, and report each check's start and each finding to the parent."""
     version = VersionRecord(**order["version"]) if order["version"] else None
     contract = Path(order["contract"]) if order["contract"] else None
     report = Report(order["name"], on_finding=lambda finding: tell({"finding": asdict(finding)}))
     examine(
-        Candidate(order["name"], Path(order["model"]), contract, version, embedded=order["embedded"]),
+        Candidate(order["name"], Path(order["model"]), contract, version, weights=tuple(order["weights"])),
         order["max_batch"],
         report,
         lambda check: tell({"begins": check, "facts": report.facts}),
+        SessionOptions.in_child(order["session"]),
     )
     tell({"facts": report.facts})

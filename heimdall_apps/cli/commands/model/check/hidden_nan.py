@@ -10,12 +10,12 @@ from typing import Final
 import numpy as np
 import onnx
 import onnxruntime as ort
-from onnx import TensorProto, helper
+from onnx import TensorProto, helper, numpy_helper, version_converter
 
 from heimdall.inference.features.tensors import Tensors
 from heimdall.inference.model.model import Model
 from heimdall_apps.cli.commands.model.check.answers import CLAMP_REMEDY, some_labels
-from heimdall_apps.cli.commands.model.check.probe import session_showing
+from heimdall_apps.cli.commands.model.check.probe import Probe
 from heimdall_apps.cli.commands.model.check.report import Report
 from heimdall_apps.cli.commands.model.check.synthetic import Batch
 
@@ -25,24 +25,35 @@ _HIDING: Final = frozenset(
     | {"Cast", "NonZero", "GridSample", "QuantizeLinear", "DynamicQuantizeLinear"}
 )
 _FLOATS: Final = (TensorProto.FLOAT, TensorProto.DOUBLE, TensorProto.FLOAT16)
-_SPREAD: Final = "heimdall.spread"
-"""The added graph input with the standard deviation of the replacements. If it is NaN, nothing is replaced."""
+_POOL: Final = "heimdall.pool"
+"""The added graph input with the numbers that replace NaNs, in turn. If they are NaN, nothing is replaced.
+
+The graph does not draw them itself, because ONNX Runtime lacks the random operators of the latest opsets.
+"""
+_POOL_SIZE: Final = 4099
+"""A prime, so that the rows of a tensor get different numbers."""
+_CONSTANTS: Final = {"heimdall.zero": 0, "heimdall.one": 1, "heimdall.pool_size": _POOL_SIZE}
+_LEAST_OPSET: Final = 11
+"""The first opset that has `Range`."""
+_SEED: Final = 1
 _WIDE: Final = 1e3
 """A standard deviation that exceeds the usual values in a network, and stays within float16."""
 _DRAWS: Final = 6
 """Number of replacements tried. They miss a choice between two cells in one recording out of 64."""
 
 
-def check_hidden_nan(model: Model, graph: onnx.ModelProto, batch: Batch, report: Report) -> None:
-    """Warn if the outputs for a recording are finite, but depend on a NaN. `graph` is changed."""
-    if not (watched := _make_replaceable(graph)):
+def check_hidden_nan(model: Model, probe: Probe, batch: Batch, report: Report) -> None:
+    """Warn if the outputs for a recording are finite, but depend on a NaN. `probe` is changed."""
+    if probe.opset < _LEAST_OPSET:
+        probe.model = version_converter.convert_version(probe.model, _LEAST_OPSET)
+    if not (watched := _make_replaceable(probe.model)):
         return
-    session = session_showing(graph, list(watched))
+    session = probe.session_showing(list(watched))
     operators: dict[str, None] = {}
     labels = []
     for row, label in enumerate(batch.labels):
         feed, names = model.plan.feed(batch.part([row]).tensors), list(model.contract.outputs)
-        values = _run(session, [*names, *watched], feed, np.nan)
+        values = _run(session, [*names, *watched], feed, np.full(_POOL_SIZE, np.nan))
         outputs, masks = values[: len(names)], values[len(names) :]
         entered = [operator for operator, mask in zip(watched.values(), masks, strict=True) if mask.any()]
         is_finite = np.isfinite(outputs[names.index(model.contract.position.output)]).all()
@@ -60,13 +71,14 @@ def check_hidden_nan(model: Model, graph: onnx.ModelProto, batch: Batch, report:
         )
 
 
-def _run(session: ort.InferenceSession, names: list[str], feed: Tensors, spread: float) -> list[np.ndarray]:
-    return list(session.run(names, feed | {_SPREAD: np.array(spread, np.float32)}))
+def _run(session: ort.InferenceSession, names: list[str], feed: Tensors, pool: np.ndarray) -> list[np.ndarray]:
+    return list(session.run(names, feed | {_POOL: pool.astype(np.float32)}))
 
 
 def _depends_on_nan(session: ort.InferenceSession, outputs: Tensors, feed: Tensors) -> bool:
+    pools = np.random.default_rng(_SEED).normal(0, _WIDE, (_DRAWS, _POOL_SIZE))
     with suppress(Exception):  # A replacement that makes the run fail, as an index out of range does, has an effect.
-        draws = (zip(_run(session, list(outputs), feed, _WIDE), outputs.values(), strict=True) for _ in range(_DRAWS))
+        draws = (zip(_run(session, list(outputs), feed, pool), outputs.values(), strict=True) for pool in pools)
         return not all(np.array_equal(*pair, equal_nan=True) for draw in draws for pair in draw)
     return True
 
@@ -86,7 +98,8 @@ def _make_replaceable(model: onnx.ModelProto) -> dict[str, str]:
         nodes.append(node)
     graph.ClearField("node")
     graph.node.extend(nodes)
-    graph.input.append(helper.make_tensor_value_info(_SPREAD, TensorProto.FLOAT, []))
+    graph.input.append(helper.make_tensor_value_info(_POOL, TensorProto.FLOAT, [_POOL_SIZE]))
+    graph.initializer.extend(numpy_helper.from_array(np.array(n, np.int64), name) for name, n in _CONSTANTS.items())
     return watched
 
 
@@ -97,11 +110,16 @@ def _hides(node: onnx.NodeProto) -> bool:
 
 
 def _replacement(name: str, elem_type: int) -> list[onnx.NodeProto]:
+    zero, one, pool_size = _CONSTANTS
     return [
         helper.make_node("Cast", [name], [f"{name}.single"], to=TensorProto.FLOAT),
         helper.make_node("IsNaN", [f"{name}.single"], [f"{name}.is_nan"]),
-        helper.make_node("RandomNormalLike", [f"{name}.single"], [f"{name}.normal"], seed=1.0),
-        helper.make_node("Mul", [f"{name}.normal", _SPREAD], [f"{name}.wide"]),
+        helper.make_node("Size", [name], [f"{name}.size"]),
+        helper.make_node("Range", [zero, f"{name}.size", one], [f"{name}.count"]),
+        helper.make_node("Mod", [f"{name}.count", pool_size], [f"{name}.places"]),
+        helper.make_node("Gather", [_POOL, f"{name}.places"], [f"{name}.flat"]),
+        helper.make_node("Shape", [name], [f"{name}.shape"]),
+        helper.make_node("Reshape", [f"{name}.flat", f"{name}.shape"], [f"{name}.wide"]),
         helper.make_node("Cast", [f"{name}.wide"], [f"{name}.random"], to=elem_type),
         helper.make_node("Where", [f"{name}.is_nan", f"{name}.random", name], [f"{name}.replaced"]),
     ]

@@ -2,9 +2,6 @@
 
 from pathlib import Path
 
-import onnx
-from onnx.inliner import inline_local_functions
-
 from heimdall.errors import reason_of
 from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.model.model import Model
@@ -12,6 +9,7 @@ from heimdall.inference.model.session import OnnxSession, SessionOptions
 from heimdall_apps.cli.commands.model.check.answers import RECORDINGS
 from heimdall_apps.cli.commands.model.check.dft import LONG, NOTICEABLE, check_dft
 from heimdall_apps.cli.commands.model.check.hidden_nan import check_hidden_nan
+from heimdall_apps.cli.commands.model.check.probe import Probe
 from heimdall_apps.cli.commands.model.check.report import INTERIOR, Report
 from heimdall_apps.cli.commands.model.check.synthetic import batch_of, synthetic_recordings
 from worker.runtime.child import Line, Tell
@@ -23,15 +21,10 @@ def check_interior(model: Model, path: Path, report: Report, *, golden_fails: bo
     if not len(batch):
         return
     try:
-        check_dft(_graph(path), model.plan.feed(batch.part([0]).tensors), NOTICEABLE if golden_fails else LONG, report)
-        check_hidden_nan(model, _graph(path), batch, report)
+        check_dft(Probe(path), model.plan.feed(batch.part([0]).tensors), NOTICEABLE if golden_fails else LONG, report)
+        check_hidden_nan(model, Probe(path), batch, report)
     except Exception as error:  # onnx and ONNX Runtime raise many types, and a model may serve without these checks.
         report.skip(INTERIOR, f"not searched for hidden NaNs and inexact DFTs: {reason_of(error)}")
-
-
-def _graph(path: Path) -> onnx.ModelProto:
-    graph = onnx.load(str(path), format="protobuf", load_external_data=False)
-    return inline_local_functions(graph) if graph.functions else graph
 
 
 def work(order: Line, tell: Tell) -> None:

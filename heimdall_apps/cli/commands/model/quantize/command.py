@@ -90,6 +90,7 @@ def _run(wanted: Quantisation, folder: str) -> Line:
     order = {
         "name": wanted.found.name,
         "model": str(wanted.found.model),
+        "digest": wanted.found.digest,
         "contract": contract_document(wanted.found),
         "recordings": list(map(str, find_recordings(wanted.recordings))),
         "folder": folder,

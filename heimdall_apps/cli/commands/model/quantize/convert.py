@@ -36,6 +36,8 @@ def simplified(model: Path, scratch: Path) -> onnx.ModelProto:
     settings = ort.SessionOptions()
     settings.graph_optimization_level = ort.GraphOptimizationLevel.ORT_ENABLE_BASIC
     settings.optimized_model_filepath = str(scratch)
+    # Without a file of their own, external weights would be sought under their old names, beside the scratch file.
+    settings.add_session_config_entry("session.optimized_model_external_initializers_file_name", "scratch.weights")
     ort.InferenceSession(str(model), settings, providers=[CPU])
     graph = onnx.load(str(scratch))
     _drop_unused_opsets(graph)

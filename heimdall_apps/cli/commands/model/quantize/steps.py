@@ -85,7 +85,7 @@ def _quantise(order: Line, tell: Tell) -> Comparison:
         tell({"notes": reader.notes()})
 
     tell({"begins": "validating"})
-    card = document.get("card", {}) | {QUANTISED_FROM: file_digest(source)}
+    card = document.get("card", {}) | {QUANTISED_FROM: order["digest"]}
     _save(graph, document | {"golden": vectors, "card": card}, folder / MODEL_NAME)
     return comparison
 

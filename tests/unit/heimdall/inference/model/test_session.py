@@ -80,12 +80,12 @@ GPU = ("CUDAExecutionProvider", "CPUExecutionProvider")
 
 @pytest.fixture
 def strict_gpu(monkeypatch):
-    """Imitate a CUDA provider that knows only the option `device_id`. Return the providers of each new session."""
+    """Imitate a CUDA provider that knows only `device_id` and `use_tf32`. Return the providers of each new session."""
     create, requests = session_module.ort.InferenceSession, []
 
     def create_on_cpu(path, settings, providers, **more):
         requests.append(providers)
-        if unknown := set(dict(providers).get(GPU[0], {})) - {"device_id"}:
+        if unknown := set(dict(providers).get(GPU[0], {})) - {"device_id", "use_tf32"}:
             source = "/core/options.cc:28 auto Parse(T&&) [with T = std::string]"
             raise RuntimeError(f"{source} Unknown provider option: {unknown.pop()}")
         return create(path, settings, providers=GPU[1:], **more)
@@ -102,7 +102,7 @@ def test_validation_and_serving_give_each_provider_its_own_options(tmp_path, str
         providers=GPU, provider_options={GPU[0]: {"device_id": 1}}, provider_fallback=True, require_golden=False
     )
     load_proven(tmp_path, write(tmp_path, beside=contract()), load_options(settings))
-    assert strict_gpu == [[(GPU[0], {"device_id": "1"}), (GPU[1], {})]] * 2
+    assert strict_gpu == [[(GPU[0], {"use_tf32": "0", "device_id": "1"}), (GPU[1], {})]] * 2
 
 
 def test_provider_that_refuses_an_option_is_named_with_its_reason(tmp_path, strict_gpu):

@@ -20,8 +20,9 @@ from tests.support.graphs import (
     tensor_golden,
     write,
 )
-from worker.rollout.load import loading
-from worker.rollout.load.loading import LoadOptions, batch_buckets, load_version
+from worker.rollout.load import warm_up
+from worker.rollout.load.loading import LoadOptions, load_version
+from worker.rollout.load.warm_up import batch_buckets
 
 
 def load(directory, written, *, max_batch_size=4, require_golden=True):
@@ -52,14 +53,14 @@ def test_valid_version_is_loaded_validated_and_warmed_up(tmp_path, monkeypatch):
         return run(self, outputs, feed)
 
     monkeypatch.setattr(OnnxSession, "run", noted)
-    monkeypatch.setattr(loading, "_TIMED_RUNS", 1)
+    monkeypatch.setattr(warm_up, "_TIMED_RUNS", 1)
     written = write(tmp_path, beside=proven())
     version = load(tmp_path, written, max_batch_size=6)
     assert version.digest == written.digest
     assert version.label == "7"
-    goldens, warm_up, together = sizes[:2], sizes[2:7], sizes[7:]
+    goldens, warmed, together = sizes[:2], sizes[2:7], sizes[7:]
     assert goldens == [1, 1]
-    assert warm_up == [1, 2, 4, 6, 6]
+    assert warmed == [1, 2, 4, 6, 6]
     assert [size for size in together if size > 1] == [2, 3, 6]
     assert 0 < version.model.session.full_batch_s < float("inf")
     assert version.reference() == {
@@ -282,6 +283,6 @@ def test_model_speed_is_taken_from_the_fastest_warm_up_run(tmp_path, monkeypatch
     """
     model = load(tmp_path, write(tmp_path, beside=proven())).model
     clock = accumulate(step for duration in durations for step in (0.0, duration))
-    monkeypatch.setattr(loading, "time", SimpleNamespace(perf_counter=lambda: next(clock)))
-    loading.warm_up(model, 4)
+    monkeypatch.setattr(warm_up, "time", SimpleNamespace(perf_counter=lambda: next(clock), thread_time=lambda: 0.0))
+    warm_up.warm_up(model, 4)
     assert model.session.full_batch_s == pytest.approx(min(durations))

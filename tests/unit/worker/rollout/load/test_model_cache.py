@@ -1,5 +1,6 @@
 import os
 import shutil
+import tempfile
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -25,18 +26,19 @@ class Registry:
         self.downloads = 0
         self.away = False
 
-    @contextmanager
-    def download(self, record):
-        """Copy the files to a temporary directory."""
+    def fetch(self, record, directory):
+        """Copy the files into a directory."""
         if self.away:
             raise Unavailable("away")
         self.downloads += 1
-        directory = self.source.parent / f"download-{self.downloads}"
-        shutil.copytree(self.source, directory)
-        try:
-            yield directory
-        finally:
-            shutil.rmtree(directory)
+        shutil.copytree(self.source, directory, dirs_exist_ok=True)
+
+    @contextmanager
+    def download(self, record):
+        """Copy the files to a temporary directory."""
+        with tempfile.TemporaryDirectory(dir=self.source.parent) as name:
+            self.fetch(record, Path(name))
+            yield Path(name)
 
 
 @pytest.fixture
@@ -105,7 +107,7 @@ def test_caching_needs_a_directory_and_a_digest(registry, home, without):
     use(cache, record)
     use(cache, record)
     assert registry.downloads == 2
-    assert not home.exists()
+    assert not list(home.rglob("*.onnx"))
 
 
 def test_versions_with_one_digest_keep_their_own_contracts(cache, registry):

@@ -7,7 +7,6 @@ from tests.support.graphs import LINEAR, Shape, contract, iq_golden, record, wri
 from worker.rollout.load.loading import LoadOptions
 from worker.rollout.load.proof import prove_in_child
 from worker.runtime.child import ChildLimits
-from worker.runtime.errors import Unavailable
 
 MIB = 1024 * 1024
 DRIFTED = Shape(position=(45.1, 7.6))
@@ -47,8 +46,8 @@ def test_child_process_checks_golden_vectors_and_the_largest_batch(tmp_path, sha
 
 
 def test_unreadable_file_does_not_reject_the_version(tmp_path):
-    """A file error raises `Unavailable`, because the disk may be at fault instead of the model."""
-    with pytest.raises(Unavailable, match=r"No such file.*model\.onnx"):
+    """A file error raises `OSError`, because the disk may be at fault instead of the model."""
+    with pytest.raises(OSError, match=r"No such file.*model\.onnx"):
         prove(tmp_path, record("sha256:0"))
 
 

@@ -380,8 +380,8 @@ def with_weights_beside(model: Path, directory: Path) -> Path:
 
 
 @pytest.mark.parametrize("options", [(), ("--embed",)])
-def test_register_embeds_external_weights(run, model, tmp_path, tracking_uri, name, options):
-    """`register` stores a single file that a worker can load, with the digest that `check` has shown."""
+def test_register_stores_external_weights(run, model, tmp_path, tracking_uri, name, options):
+    """`register` stores files that a worker can load, with the digest that `check` has shown."""
     outside = with_weights_beside(model, tmp_path / "outside")
     checked = json.loads(run("check", outside, "--json", "--max-batch", 2).stdout)
     ran = run("register", outside, "--alias", "production", "--max-batch", 2, *options)
@@ -423,13 +423,13 @@ def test_version_registered_directly_in_mlflow_can_be_imported(
         assert load_version(directory, record, LoadOptions(2)).label == "1"
 
 
-def test_missing_or_out_of_folder_weights_are_not_embedded(run: Run, model: Path, tmp_path: Path) -> None:
+def test_missing_or_out_of_folder_weights_are_refused(run: Run, model: Path, tmp_path: Path) -> None:
     """A weights file that is missing, or outside the model's folder, gives a one-line error."""
     outside = with_weights_beside(model, tmp_path / "outside")
     (tmp_path / "outside/outside.onnx.data").unlink()
     ran = run("register", outside, "--embed")
     assert (ran.exit_code, len(ran.stderr.strip().splitlines())) == (2, 1), ran.output
-    assert "its weights cannot be embedded" in ran.stderr
+    assert "lacks the file 'outside.onnx.data'" in ran.stderr
     assert run("init", outside).exit_code == 0, "a draft needs the graph only"
     graph = onnx.load(with_weights_beside(model, tmp_path / "elsewhere"), load_external_data=False)
     for tensor in graph.graph.initializer:
@@ -437,7 +437,7 @@ def test_missing_or_out_of_folder_weights_are_not_embedded(run: Run, model: Path
     outside.write_bytes(graph.SerializeToString())
     ran = run("check", outside, "--json")
     (finding,) = json.loads(ran.stdout)["checks"]
-    assert (ran.exit_code, finding["check"], "cannot be embedded" in finding["found"]) == (1, "file", True)
+    assert (ran.exit_code, finding["check"], "outside its own folder" in finding["found"]) == (1, "file", True)
 
 
 def test_golden_command_creates_vectors_from_recordings(run: Run, tmp_path: Path) -> None:

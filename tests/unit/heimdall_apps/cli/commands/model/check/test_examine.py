@@ -7,9 +7,10 @@ import pytest
 
 from heimdall.inference.builtin import BUILTIN
 from heimdall.inference.model.files import file_digest
-from heimdall_apps.cli.commands.model.check.command import examine_in_child
+from heimdall_apps.cli.commands.model.check.command import Conditions, examine_in_child
 from heimdall_apps.cli.commands.model.inputs import Candidate
 from heimdall_apps.cli.console.finding import State
+from tests.support.ballast import with_ballast
 from tests.support.checked_models import (
     changed,
     examined,
@@ -65,7 +66,7 @@ def test_positions_are_not_called_ok_if_nothing_checked_them():
 def in_child(directory, max_batch=2, limits=LIMITS):
     """Check a model in a child process."""
     found = Candidate("m", directory / "model.onnx", directory / "contract.json")
-    return examine_in_child(found, max_batch, limits)
+    return examine_in_child(found, Conditions(max_batch, limits))
 
 
 def test_model_that_crashes_the_process_is_reported(tmp_path, monkeypatch):
@@ -128,16 +129,17 @@ def test_a_truncated_model_fails(tmp_path):
         assert not report.passed, length
 
 
-def test_external_weights_are_rejected_before_the_model_is_loaded(tmp_path):
-    """The message names the external files, and ONNX Runtime never loads the model."""
-    report_on(tmp_path)
+def test_external_weights_count_towards_the_size_and_the_digest(tmp_path):
+    """The model passes with its weights in a file of their own, and a change of that file changes its digest."""
+    report_on(tmp_path, change=with_ballast(64))
     model = onnx.load(tmp_path / "model.onnx")
-    onnx.save(model, tmp_path / "split.onnx", save_as_external_data=True, location="weights.bin", size_threshold=0)
-    report = examined(Candidate("split", tmp_path / "split.onnx", tmp_path / "contract.json"), 4)
-    [(where, found)] = failures(report)
-    assert where == "file"
-    assert "weights.bin" in found
-    assert statuses(report)["runtime"] == "skip"
+    onnx.save(model, tmp_path / "split.onnx", save_as_external_data=True, location="weights.bin")
+    found = Candidate("split", tmp_path / "split.onnx", tmp_path / "contract.json", weights=("weights.bin",))
+    report, weights = examined(found, 4), tmp_path / "weights.bin"
+    assert failures(report) == []
+    assert report.facts["bytes"] == found.model.stat().st_size + weights.stat().st_size
+    weights.write_bytes(weights.read_bytes() + b"\0")
+    assert found.digest != report.facts["digest"]
 
 
 def test_unsupported_operator_fails(tmp_path):

@@ -129,7 +129,7 @@ def test_search_that_fails_or_exceeds_a_limit_fails_no_model(tmp_path, monkeypat
         return Ended([], "does not finish within 1 s of CPU time")
 
     monkeypatch.setattr(command, "run_child", dies)
-    report = command.examine_in_child(Candidate("m", path, None), 2, ChildLimits(1, 1))
+    report = command.examine_in_child(Candidate("m", path, None), command.Conditions(2, ChildLimits(1, 1)))
     assert (report.passed, statuses(report)) == (True, {"interior": "skip"})
 
 

@@ -1,8 +1,8 @@
 """Build the spectrogram models that the benchmarks run.
 
-There are small graphs, a ResNet-18, and a model whose weights exceed the CPU cache. Each outputs a meaningless position
-within 30 km of the centre of its receiver network, and a positive definite covariance. The same seed gives the same
-file.
+There are small graphs, convolutional networks, and a model whose weights exceed the CPU cache. Each outputs a
+meaningless position within 30 km of the centre of its receiver network, and a positive definite covariance. The same
+seed gives the same file.
 """
 
 import base64
@@ -21,6 +21,7 @@ import onnx
 from numpy.typing import NDArray
 from onnx import TensorProto, helper, numpy_helper
 
+from bench.backbones import Backbone
 from bench.recipe import RawJob, Recipe
 from examples.training.features import LOG_MEL_INPUT, MASK_INPUT
 from heimdall.inference.contract.document import METADATA_KEY
@@ -30,7 +31,6 @@ SAMPLE_RATE_HZ: Final = 48_000.0
 OPSET: Final = 17
 SEED: Final = 4
 HIDDEN: Final = 64
-_RESNET_CHANNELS: Final = (64, 64, 128, 128, 256, 256, 512, 512)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class ModelPlan:
         n_fft, hop, n_mels: parameters of the spectrogram.
         layers: number of extra dense layers, which make the model slow. Use 0 for a fast model.
         width: width of these layers.
-        convolutional: whether the layers of ResNet-18 come first.
+        backbone: the convolutional network that comes first, if any.
     """
 
     name: str
@@ -55,7 +55,7 @@ class ModelPlan:
     n_mels: int = 31
     layers: int = 0
     width: int = HIDDEN
-    convolutional: bool = False
+    backbone: Backbone | None = None
 
     @property
     def frames(self) -> int:
@@ -135,10 +135,10 @@ def graph(plan: ModelPlan) -> onnx.ModelProto:
     """
     rng = np.random.default_rng(SEED)
     constants: dict[str, NDArray[np.generic]] = {"last": np.array([2], np.int64)}
-    channels = _RESNET_CHANNELS[-1] if plan.convolutional else plan.n_mels
+    channels = plan.backbone.channels if plan.backbone else plan.n_mels
     nodes = [
-        *(_resnet(constants, rng) if plan.convolutional else []),
-        helper.make_node("ReduceMean", ["maps" if plan.convolutional else "log_mel"], ["bands"], axes=[3], keepdims=0),
+        *(plan.backbone.nodes(plan.receivers, constants, rng) if plan.backbone else []),
+        helper.make_node("ReduceMean", ["maps" if plan.backbone else "log_mel"], ["bands"], axes=[3], keepdims=0),
         helper.make_node("Unsqueeze", ["receiver_mask", "last"], ["column"]),
         helper.make_node("Mul", ["bands", "column"], ["heard"]),
         helper.make_node("Flatten", ["heard"], ["layer0"]),
@@ -167,31 +167,6 @@ def graph(plan: ModelPlan) -> onnx.ModelProto:
     )
     onnx.checker.check_model(model)
     return model
-
-
-def _resnet(constants: dict[str, NDArray[np.generic]], rng: np.random.Generator) -> list[onnx.NodeProto]:
-    """Return the nodes of a ResNet-18 for one receiver's spectrogram, with normalisation folded into the weights.
-
-    The nodes read the tensor `log_mel` and produce the tensor `maps`, of shape (B, 1, 512, n).
-    """
-    nodes: list[onnx.NodeProto] = []
-
-    def node(operator: str, *inputs: str, **attributes: Any) -> str:
-        nodes.append(helper.make_node(operator, inputs, [f"step{len(nodes)}"], **attributes))
-        return f"step{len(nodes) - 1}"
-
-    def convolved(source: str, before: int, after: int, size: int, stride: int = 1) -> str:
-        name = f"kernel{len(nodes)}"
-        constants[name] = rng.standard_normal((after, before, size, size), np.float32) / np.float32(before**0.5 * size)
-        return node("Conv", source, name, strides=[stride] * 2, pads=[size // 2] * 4)
-
-    stem = node("Relu", convolved("log_mel", 1, _RESNET_CHANNELS[0], 7, 2))
-    maps = node("MaxPool", stem, kernel_shape=[3, 3], strides=[2, 2], pads=[1] * 4)
-    for before, after in pairwise((_RESNET_CHANNELS[0], *_RESNET_CHANNELS)):
-        inner = convolved(node("Relu", convolved(maps, before, after, 3, after // before)), after, after, 3)
-        maps = node("Relu", node("Add", inner, maps if before == after else convolved(maps, before, after, 1, 2)))
-    constants["per_channel"] = np.array([0, 1, _RESNET_CHANNELS[-1], -1], np.int64)
-    return [*nodes, helper.make_node("Reshape", [maps, "per_channel"], ["maps"])]
 
 
 def _dense(

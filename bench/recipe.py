@@ -6,6 +6,8 @@ it is what one would write if all jobs could be trusted.
 """
 
 import hashlib
+import json
+import os
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -26,7 +28,7 @@ from heimdall.inference.model.admission import Admission
 from heimdall.inference.model.loading import load_model
 from heimdall.inference.model.model import Model
 from heimdall.inference.model.outputs import Estimate, read_outputs
-from heimdall.inference.model.session import SessionOptions
+from heimdall.inference.model.session import CPU, SessionOptions
 from heimdall.inference.parsing.reading import read_json, read_sigmf
 from heimdall.inference.parsing.recording import JobDataset
 from heimdall.inference.results import LocatedJob, result_members
@@ -72,6 +74,13 @@ class Answer(NamedTuple):
     event: bytes
 
 
+def _providers() -> list[tuple[str, dict[str, str]]]:
+    """Return the execution providers that a worker would use in this environment, with the same options."""
+    options = SessionOptions(provider_options=json.loads(os.environ.get("HEIMDALL_PROVIDER_OPTIONS") or "{}"))
+    names = os.environ.get("HEIMDALL_PROVIDERS", CPU).split(",")
+    return [(name, options.options_of(name)) for name in names]
+
+
 class Recipe:
     """A minimal job processor that loads an ONNX model and computes results without validating the jobs.
 
@@ -89,7 +98,7 @@ class Recipe:
         options.intra_op_num_threads = threads
         options.inter_op_num_threads = 1
         options.add_session_config_entry("session.intra_op.allow_spinning", "0")
-        self._session = ort.InferenceSession(str(model_path), options, providers=["CPUExecutionProvider"])
+        self._session = ort.InferenceSession(str(model_path), options, providers=_providers())
         text = self._session.get_modelmeta().custom_metadata_map[METADATA_KEY]
         self.contract = ModelContract.model_validate_json(text)
         self._log_mels = {n: LogMel(i.spec) for n, i in self.contract.inputs.items() if isinstance(i, LogMelInput)}

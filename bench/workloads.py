@@ -11,6 +11,7 @@ from typing import Any, Final, Literal
 import numpy as np
 from numpy.typing import NDArray
 
+from bench.backbones import CONVNEXT_LARGE, RESNET_18
 from bench.models import SAMPLE_RATE_HZ, ModelPlan, build, quantise
 from bench.recipe import RawJob
 from heimdall.inference.builtin import BUILTIN
@@ -204,7 +205,7 @@ _TIMED: Final = ModelPlan("timing", 7, 10_000)
 _RESNET: Final = Workload(
     "resnet",
     "cf32_le",
-    ModelPlan("resnet", 1, 8_192, n_fft=512, hop=128, n_mels=128, convolutional=True),
+    ModelPlan("resnet", 1, 8_192, n_fft=512, hop=128, n_mels=128, backbone=RESNET_18),
     1_000,
     "as narrow, through a ResNet-18",
 )
@@ -225,6 +226,13 @@ WORKLOADS: Final[dict[str, Workload]] = {
         Workload("arrivals", "cf32_le", ModelPlan("arrivals", 5, 0), 4_000, "5 timestamps", BUILTIN),
         _RESNET,
         replace(_RESNET, name="resnet_int8", title="as resnet, quantised", original=_RESNET),
+        Workload(
+            "convnext",
+            "cf32_le",
+            ModelPlan("convnext", 3, 4_480, n_fft=512, hop=128, n_mels=128, backbone=CONVNEXT_LARGE),
+            2_000,
+            "3 receivers of 4,480 samples, through a ConvNeXt-Large",
+        ),
         Workload(
             "heavy",
             "cf32_le",

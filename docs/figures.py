@@ -18,7 +18,7 @@ from bench.workloads import WORKLOADS
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 RUNS: Final = ROOT / "docs/figures.json"
-_WORKLOADS: Final = " ".join(WORKLOADS)
+_WORKLOADS: Final = " ".join(name for name in WORKLOADS if name != "convnext")  # That is the part `large`.
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +51,7 @@ PARTS: Final = {
             for workload in ("", " --workload narrow", " --workload resnet", " --workload resnet_int8")
         ),
     ),
+    "large": Part("docs/benchmarks.md", ("bench.large", "bench.large --processes 2")),
     "reliability": Part("tests/chaos/README.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),
     "evaluation": Part(
         "examples/models/torino.card.md",

@@ -14,17 +14,17 @@ def with_ballast(width, layers=1):
 
     def change(model):
         graph = model.graph
-        next(node for node in graph.node if "position" in node.output).output[0] = "light"
+        next(node for node in graph.node if "position" in node.output).output[0] = "ballast_light"
         constants = {
-            "nothing": np.zeros((2, width)),
-            "share": np.full(width, 1 / width),
-            "usual": np.array(BALLAST),
-            "north": np.stack([np.full(width, DEGREES_PER_UNIT / width), np.zeros(width)], axis=1),
+            "ballast_nothing": np.zeros((2, width)),
+            "ballast_share": np.full(width, 1 / width),
+            "ballast_usual": np.array(BALLAST),
+            "ballast_north": np.stack([np.full(width, DEGREES_PER_UNIT / width), np.zeros(width)], axis=1),
         }
         graph.node.extend(
             [
-                helper.make_node("MatMul", ["light", "nothing"], ["zeros"]),
-                helper.make_node("Add", ["zeros", "share"], ["row"]),
+                helper.make_node("MatMul", ["ballast_light", "ballast_nothing"], ["ballast_zeros"]),
+                helper.make_node("Add", ["ballast_zeros", "ballast_share"], ["ballast_row"]),
             ]
         )
         for layer in range(layers):
@@ -32,15 +32,15 @@ def with_ballast(width, layers=1):
             constants[f"ballast{layer}"][layer, 0] += 2**-20  # Equal tensors might be merged.
             graph.node.extend(
                 [
-                    helper.make_node("MatMul", ["row", f"ballast{layer}"], [f"mean{layer}"]),
-                    helper.make_node("Sub", [f"mean{layer}", "usual"], [f"excess{layer}"]),
+                    helper.make_node("MatMul", ["ballast_row", f"ballast{layer}"], [f"mean{layer}"]),
+                    helper.make_node("Sub", [f"mean{layer}", "ballast_usual"], [f"excess{layer}"]),
                 ]
             )
         graph.node.extend(
             [
-                helper.make_node("Sum", [f"excess{layer}" for layer in range(layers)], ["excess"]),
-                helper.make_node("MatMul", ["excess", "north"], ["shift"]),
-                helper.make_node("Add", ["light", "shift"], ["position"]),
+                helper.make_node("Sum", [f"excess{layer}" for layer in range(layers)], ["ballast_excess"]),
+                helper.make_node("MatMul", ["ballast_excess", "ballast_north"], ["ballast_shift"]),
+                helper.make_node("Add", ["ballast_light", "ballast_shift"], ["position"]),
             ]
         )
         graph.initializer.extend(numpy_helper.from_array(v.astype(np.float32), name) for name, v in constants.items())

@@ -54,8 +54,6 @@ logger = logging.getLogger(__name__)
 
 DIGEST_TAG: Final = "heimdall.digest"
 """Tag that holds the digest of a version that `register` has stored. Other versions get a manifest instead."""
-WEIGHTS_TAG: Final = "heimdall.external_weights.v1"
-"""Tag of a version whose `DIGEST_TAG` also covers files of weights. Without it, that is the digest of a single file."""
 _TRIED_TAG: Final = "heimdall.permission_test"
 """Tag that `try_tagging` writes if a version has none to rewrite. Its value makes it count as removed."""
 _MAX_TEXT: Final = 300
@@ -409,8 +407,7 @@ class Registry:
 
     def _fetch(self, record: VersionRecord, directory: Path, room: Room, *, weights: bool) -> None:
         downloader = Downloader(self._client(), self._uri, f"version {record.version}", directory, room)
-        is_single_file = record.manifest is None and DIGEST_TAG in record.tags and WEIGHTS_TAG not in record.tags
-        downloader.model(record.source, weights=weights and not is_single_file)  # That saves importing onnx.
+        downloader.model(record.source, weights=weights)
         if record.manifest is not None and record.manifest.contract_uri is not None:
             downloader.contract(record.manifest.contract_uri)
         elif record.manifest is not None or record.digest is None:  # A manifest has the digest of the contract's file.
@@ -427,7 +424,7 @@ class Registry:
             self._client(creates=True).create_registered_model(self._name)
         files = model_files(model, weights) | ({CONTRACT_NAME: contract} if contract else {})
         run = Uploader(self._client(), self._uri, self._name).new_run(files, metrics, tags)
-        tags = tags | {DIGEST_TAG: model_digest(model, weights)} | ({WEIGHTS_TAG: "true"} if weights else {})
+        tags = tags | {DIGEST_TAG: model_digest(model, weights)}
         created = self._client().create_model_version(self._name, run.artifact_uri, run.run_id, tags=tags)
         if alias is not None:
             self._client().set_registered_model_alias(self._name, alias, created.version)

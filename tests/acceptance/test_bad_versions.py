@@ -39,13 +39,15 @@ def wrong_shape(path: Path) -> None:
 
 
 def external_data(path: Path) -> None:
-    """Add a weight tensor that refers to an external file."""
+    """Add a weight tensor in an external file, of a shape that its place there cannot hold."""
+    path.with_name("weights.bin").write_bytes(bytes(128))
     model = onnx.load(path)
     weight = numpy_helper.from_array(np.zeros(64, np.float32), "elsewhere")
-    onnx.external_data_helper.set_external_data(weight, "weights.bin", 0, 256)
+    onnx.external_data_helper.set_external_data(weight, "weights.bin", 0, 128)
     weight.ClearField("raw_data")
     model.graph.initializer.append(weight)
-    model.graph.node.append(helper.make_node("Identity", ["elsewhere"], ["unused"]))
+    model.graph.node.append(helper.make_node("Identity", ["elsewhere"], ["further"]))
+    model.graph.output.append(helper.make_tensor_value_info("further", onnx.TensorProto.FLOAT, [64]))
     path.write_bytes(model.SerializeToString())
 
 

@@ -86,7 +86,7 @@ FILES: dict[str, tuple[Callable[[Path], Path], str]] = {
     "a link to another file": (with_symlink, "outside the artifact directory"),
     "two graphs": (with_two_models, "2 .onnx files"),
     "a contract that is a link": (with_linked_contract, "outside the artifact directory"),
-    "external data": (with_external_data, "xternal data"),
+    "external data": (with_external_data, "but the registry records"),
     "pickles": (with_pickles, "0 .onnx files"),
 }
 

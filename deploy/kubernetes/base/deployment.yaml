@@ -67,9 +67,9 @@ spec:
             failureThreshold: 2
           resources:
             requests: { cpu: "1", memory: 2Gi }
-            # HEIMDALL_MEMORY_BUDGET_BYTES + HEIMDALL_PROOF_MEMORY_BYTES + the program and the loaded models.
+            # HEIMDALL_MEMORY_BUDGET_BYTES + HEIMDALL_PROOF_MEMORY_BYTES + the program, and three networks of 800 MB.
             # There is no CPU limit, because a throttled event loop misses heartbeats.
-            limits: { memory: 3Gi }
+            limits: { memory: 6Gi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -81,4 +81,4 @@ spec:
         - name: tmp
           emptyDir: { sizeLimit: 2Gi }
         - name: state # Survives a restart of the container, which can then serve the last version without the registry.
-          emptyDir: { sizeLimit: 2Gi }
+          emptyDir: { sizeLimit: 16Gi } # Six packed networks of 800 MB: three roles, their successor, and two spare.

@@ -48,7 +48,7 @@ spec:
         - name: data
           persistentVolumeClaim: { claimName: mlflow }
         - name: tmp
-          emptyDir: { sizeLimit: 1Gi }
+          emptyDir: { sizeLimit: 8Gi } # It may copy a model here for each upload or download.
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

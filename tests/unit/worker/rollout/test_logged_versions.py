@@ -1,20 +1,26 @@
 """Tests of versions that MLflow alone has stored, with a real registry and the workers' own way of loading."""
 
 import asyncio
+import hashlib
 import json
 import re
 import shlex
 import shutil
 from functools import partial
+from types import SimpleNamespace
 
 import onnx
 import pytest
+from mlflow.exceptions import MlflowException
+from mlflow.protos.databricks_pb2 import PERMISSION_DENIED
 from typer.testing import CliRunner
 
 from heimdall.errors import ModelRejected
 from heimdall.inference.contract.document import METADATA_KEY
+from heimdall.inference.model.files import file_digest
 from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
 from heimdall_apps.cli.main import app
+from tests.support.ballast import with_ballast
 from tests.support.models import LATITUDE, SIGMA_DEG, contract, write_model
 from tests.support.training import WEIGHTS, Team, retrained, with_further_output
 from worker.rollout.completion.completer import Completer
@@ -22,9 +28,11 @@ from worker.rollout.load.loading import LoadOptions, load_version
 from worker.rollout.load.model_cache import ModelCache
 from worker.rollout.load.version_source import VersionSource
 from worker.rollout.manifest import INHERIT_TAG, MANIFEST_TAG, Manifest
-from worker.rollout.plan import WEIGHT_TAG, plan_rollout
+from worker.rollout.plan import LOADED_TAG, PREVIOUS_TAG, SERVED_TAG, WEIGHT_TAG, plan_rollout
 from worker.rollout.registry.client import Registry
+from worker.rollout.room import DiskTooSmall, Room
 from worker.rollout.swap import Swapper
+from worker.rollout.version_files import stored_digest, weights_place
 from worker.rollout.versions import Models
 from worker.runtime.errors import Unavailable
 from worker.telemetry.metrics import Metrics
@@ -252,9 +260,24 @@ async def test_complete_version_is_copied_only_for_another_contract(team, worker
     assert team.registry.find(version="1").content == before
 
 
+def forbid_deleting(worker, monkeypatch):
+    """Give a worker MLflow's permission EDIT, which deletes neither aliases nor tags."""
+
+    def forbidden(*_):
+        raise MlflowException("Permission denied", PERMISSION_DENIED)
+
+    for method in ("delete_registered_model_alias", "delete_model_version_tag"):
+        monkeypatch.setattr(worker.registry._client(), method, forbidden)
+
+
+@pytest.mark.parametrize("permission", ["MANAGE", "EDIT"])
 @pytest.mark.parametrize("role", ["canary", "shadow"])
-async def test_promotion_in_mlflow_ends_the_trial_and_can_be_rolled_back(team, worker, tmp_path, role):
+async def test_promotion_in_mlflow_ends_the_trial_and_can_be_rolled_back(
+    team, worker, tmp_path, monkeypatch, role, permission
+):
     """The replaced version does not resume its old role, and a rollback returns to it."""
+    if permission == "EDIT":
+        forbid_deleting(worker, monkeypatch)
     second, third = (team.log(onnx.load(write_model(tmp_path / "next.onnx", latitude=LATITUDE + n))) for n in (1, 2))
     team.tag(second, WEIGHT_TAG, "10")
     team.point(role, second)
@@ -265,6 +288,118 @@ async def test_promotion_in_mlflow_ends_the_trial_and_can_be_rolled_back(team, w
         await worker.swapper.sync()
     assert worker.serving == {"production": "3"}
     assert Rollouts(team.registry._uri, team.name).rollback_choice("3").version == "2"
+    assert WEIGHT_TAG not in team.registry.find(version=second).tags
+
+
+@pytest.mark.parametrize("way", ["a command", "the alias, after it has moved on"])
+async def test_version_whose_trial_was_marked_as_ended_can_be_tried_again(team, worker, tmp_path, monkeypatch, way):
+    """Until then, a reload says why its alias does not count."""
+    forbid_deleting(worker, monkeypatch)
+    second, third = (team.log(onnx.load(write_model(tmp_path / "next.onnx"))) for _ in range(2))
+    for role, version in (("shadow", second), ("production", second), ("production", "1")):
+        team.point(role, version)
+        await worker.swapper.sync()
+    assert "version 2 has the alias `shadow`, but does not serve as shadow, because its trial ended" in (
+        await worker.swapper.sync()
+    )
+    if way == "a command":
+        Rollouts(team.registry._uri, team.name).shadow(second)
+    else:
+        for role, version in (("shadow", third), ("production", third), ("shadow", second)):
+            team.point(role, version)
+            await worker.swapper.sync()
+    await worker.swapper.sync()
+    assert worker.serving["shadow"] == second
+
+
+async def test_copy_does_not_keep_its_originals_history_under_edit(team, worker, monkeypatch):
+    """A worker that may not delete the copied tags marks them as removed."""
+    forbid_deleting(worker, monkeypatch)
+    team.tag("1", SERVED_TAG, "9")
+    copy = str(team.client.copy_model_version(f"models:/{team.name}/1", team.name).version)
+    team.point("production", copy)
+    await worker.swapper.sync()
+    tags = team.registry.find(version=copy).tags
+    assert (SERVED_TAG in tags, tags[LOADED_TAG], tags[PREVIOUS_TAG]) == (False, "2", "1")
+
+
+@pytest.mark.parametrize(
+    ("room", "error", "advice"),
+    [
+        (Room(validation_bytes=100_000), ModelRejected, "raise HEIMDALL_PROOF_MEMORY_BYTES"),
+        (Room(free_bytes=100_000), Unavailable, "raise the memory limit"),
+    ],
+)
+@pytest.mark.parametrize("is_split", [True, False])
+def test_version_that_cannot_fit_is_refused_before_its_weights_are_downloaded(
+    team, tmp_path, room, error, advice, is_split
+):
+    """Too little memory on this machine is no fault of the version."""
+    model, folder = with_ballast(256)(retrained()), tmp_path / "download"
+    if is_split:
+        version = team.log(model)
+    else:
+        onnx.save(model, tmp_path / "whole.onnx")
+        version = team.registry.register(tmp_path / "whole.onnx", alias=None)
+    folder.mkdir()
+    with pytest.raises(error, match=f"version 2 has 1 MiB.*{advice}"):
+        team.registry.fetch(team.registry.find(version=version), folder, room=room)
+    assert [file.name for file in folder.iterdir()] == (["model.onnx"] if is_split else [])
+
+
+def test_version_that_exceeds_the_disk_is_refused_with_the_settings(team, tmp_path, monkeypatch):
+    """The error is the machine's."""
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=10))
+    with pytest.raises(DiskTooSmall, match="HEIMDALL_STATE_DIR or TMPDIR"):
+        team.registry.fetch(team.registry.find(version="1"), tmp_path)
+
+
+@pytest.mark.parametrize("location", ["contract.json", ".heimdall/proof.json", "embedded-contract.json"])
+def test_weights_cannot_take_the_name_of_another_file_of_the_folder(tmp_path, location):
+    """They would pose as the contract, or as the note of a validation."""
+    with pytest.raises(ModelRejected, match="reserved name"):
+        weights_place("it", location, tmp_path)
+
+
+def test_digest_of_external_weights_is_that_of_their_files(team):
+    """Registries hold digests that were made in this way, also where the graph is rewritten for ONNX Runtime."""
+    files = (team.files("1") / name for name in ("net.onnx", WEIGHTS))
+    expected = "sha256:" + hashlib.sha256("\n".join(map(file_digest, files)).encode()).hexdigest()
+    with team.registry.download(team.registry.find(version="1")) as directory:
+        assert stored_digest(directory) == expected
+        assert file_digest(directory / "model.onnx") != file_digest(team.files("1") / "net.onnx")
+
+
+def log_apart(team, tmp_path, model):
+    """Log a model as MLflow 3 does, apart from its run. Return the run's id and the version."""
+    run = team.client.create_run(team._experiment).info
+    logged = team.client.create_logged_model(run.experiment_id, "model", source_run_id=run.run_id)
+    onnx.save(model, tmp_path / "model.onnx")
+    team.client.log_model_artifact(logged.model_id, tmp_path / "model.onnx")
+    version = team.client.create_model_version(team.name, f"models:/{logged.model_id}", run.run_id).version
+    return run.run_id, str(version)
+
+
+async def test_contract_that_was_logged_into_the_run_is_used(team, worker, tmp_path):
+    """A worker finds it, and `runs:/RUN/model` names the model with it."""
+    run_id, version = log_apart(team, tmp_path, retrained())
+    own = json.loads(onnx.load(tmp_path / "first.onnx").metadata_props[0].value)
+    team.client.log_dict(run_id, own | {"min_samples": 600}, "model/contract.json")
+    team.point("production", version)
+    await worker.swapper.sync()
+    assert worker.models.current.primary.model.contract.min_samples == 600
+    assert (ran := await run(team, f"model check runs:/{run_id}/model --max-batch 2")).exit_code == 0, ran.output
+
+
+async def test_validated_version_keeps_its_embedded_contract_if_its_run_has_another(team, worker, tmp_path):
+    """Earlier releases did not look into the run."""
+    run_id, version = log_apart(team, tmp_path, onnx.load(tmp_path / "first.onnx"))
+    team.point("production", version)
+    await worker.swapper.sync()
+    team.client.log_dict(run_id, contract(min_samples=600), "model/contract.json")
+    later = Worker(team)
+    assert await later.swapper.sync() == "production 2"
+    assert later.models.current.primary.cache_scope == worker.models.current.primary.cache_scope
 
 
 async def run(team, command):

@@ -69,6 +69,21 @@ def test_child_is_killed_at_its_time_limit(monkeypatch, code, share, death):
     assert set(psutil.Process().children()) <= set(before)
 
 
+def test_memory_that_is_taken_in_preparation_does_not_count_against_the_limit(modules):
+    """The work has its whole limit beside it, and no more."""
+    (modules / "prepared.py").write_text(f"{WORK}def prepare(order):\n    global held; held = bytes({600 * MIB})\n")
+    ended = run_child("prepared", {"code": f"a = bytes({400 * MIB}); tell({{}}); bytes({200 * MIB})"}, LIMITS)
+    assert (ended.lines, ended.death) == ([{}], "needs more than 512 MiB of memory")
+
+
+def test_long_lived_child_can_get_a_memory_limit():
+    """It holds for every request."""
+    with closing(Child("obedient")) as limited:
+        limited.limit_memory(256 * MIB)
+        assert limited.run({"code": f"bytes({100 * MIB})"}, PATIENCE_S).death is None
+        assert "MemoryError" in limited.run({"code": f"bytes({300 * MIB})"}, PATIENCE_S).death
+
+
 def test_the_time_limit_begins_after_the_imports(modules, monkeypatch):
     """A child's time limit excludes its imports, which can be slow on a busy machine.
 

@@ -4,13 +4,16 @@ import numpy as np
 import onnx
 import pytest
 from onnx import TensorProto
+from typer.testing import CliRunner
 
 from heimdall.errors import ModelRejected
 from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.model import session as session_module
 from heimdall.inference.model.session import OnnxSession, SessionOptions
+from heimdall_apps.cli.main import app
+from tests.support.checked_models import changed
 from tests.support.children import children_in_process  # noqa: F401
-from tests.support.graphs import LINEAR, Shape, contract, graph, mel_input, write
+from tests.support.graphs import LINEAR, Shape, contract, graph, iq_golden, mel_input, write
 from worker.config import Settings
 from worker.factory import load_options
 from worker.rollout.load.proof import load_proven
@@ -76,6 +79,7 @@ def test_unavailable_execution_provider_is_rejected(tmp_path):
 
 
 GPU = ("CUDAExecutionProvider", "CPUExecutionProvider")
+REAL_SESSION = session_module.ort.InferenceSession
 
 
 @pytest.fixture
@@ -103,6 +107,30 @@ def test_validation_and_serving_give_each_provider_its_own_options(tmp_path, str
     )
     load_proven(tmp_path, write(tmp_path, beside=contract()), load_options(settings))
     assert strict_gpu == [[(GPU[0], {"use_tf32": "0", "device_id": "1"}), (GPU[1], {})]] * 2
+
+
+@pytest.mark.usefixtures("strict_gpu")
+@pytest.mark.parametrize(("options", "is_blamed"), [({}, False), ({"use_tf32": 0}, False), ({"use_tf32": 1}, True)])
+def test_failed_validation_blames_tf32_only_if_it_is_on(tmp_path, options, is_blamed):
+    """The golden vector is slightly off, as it is by TF32's rounding."""
+    document = contract(golden=[iq_golden(contract(), Shape(position=(45.1, 7.6)))])
+    settings = Settings(providers=GPU, provider_options={GPU[0]: options}, provider_fallback=True)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(REAL_SESSION, "get_providers", lambda _: list(GPU))
+        with pytest.raises(ModelRejected, match=r"golden\[0\]") as caught:
+            load_proven(tmp_path, write(tmp_path, beside=document), load_options(settings))
+    assert ("use_tf32 in HEIMDALL_PROVIDER_OPTIONS" in caught.value.reason) == is_blamed
+
+
+@pytest.mark.parametrize("variable", ["HEIMDALL_PROVIDERS", "ONNXRUNTIME_PROVIDERS"])
+def test_model_check_runs_on_the_workers_providers(tmp_path, strict_gpu, variable):
+    """It takes them and their options from the same variables."""
+    model = changed(tmp_path)
+    environment = {variable: ",".join(GPU), "HEIMDALL_PROVIDER_OPTIONS": '{"CUDAExecutionProvider": {"device_id": 1}}'}
+    ran = CliRunner().invoke(app, ["model", "check", str(model), "--max-batch", "2"], env=environment)
+    assert strict_gpu[0] == [(GPU[0], {"use_tf32": "0", "device_id": "1"}), (GPU[1], {})]
+    # The imitation reports only the CPU's provider, which the second variable allows.
+    assert ran.exit_code == (1 if variable == "HEIMDALL_PROVIDERS" else 0), ran.output
 
 
 def test_provider_that_refuses_an_option_is_named_with_its_reason(tmp_path, strict_gpu):

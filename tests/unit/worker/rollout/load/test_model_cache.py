@@ -1,6 +1,9 @@
 import os
 import shutil
+import subprocess
+import sys
 import tempfile
+import time
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -10,9 +13,11 @@ from structlog.testing import capture_logs
 
 from heimdall.errors import ModelRejected
 from tests.support.graphs import contract, write
+from worker.rollout.load import model_cache
 from worker.rollout.load.loading import LoadOptions, load_version
 from worker.rollout.load.model_cache import ModelCache
 from worker.rollout.plan import Rollout
+from worker.rollout.room import DiskTooSmall
 from worker.runtime.errors import Unavailable
 
 
@@ -216,19 +221,55 @@ def test_unreadable_cache_falls_back_to_the_registry(registry, home, cache, monk
     assert registry.downloads == 2
 
 
-def test_full_disk_leaves_no_partial_copy(registry, home, cache, monkeypatch):
+@pytest.mark.parametrize("error", [OSError(28, "No space left on device"), DiskTooSmall("no room")])
+def test_version_that_does_not_fit_into_the_cache_serves_from_elsewhere(registry, home, cache, monkeypatch, error):
     """The partial copy is removed, and never used as a version."""
-    copytree = shutil.copytree
+    fetch = registry.fetch
 
-    def full(source, target, **options):
-        if home not in Path(target).parents:
-            return copytree(source, target, **options)
-        (target / "model.onnx").write_bytes(b"half")
-        raise OSError(28, "No space left on device")
+    def full(record, directory):
+        if home not in directory.parents:
+            return fetch(record, directory)
+        (directory / "model.onnx").write_bytes(b"half")
+        raise error
 
-    monkeypatch.setattr("worker.rollout.load.model_cache.shutil.copytree", full)
+    monkeypatch.setattr(registry, "fetch", full)
     assert use(cache, registry.record) == ["contract.json", "model.onnx"]
     assert list((home / "heimdall").iterdir()) == []
+
+
+def test_large_versions_are_deleted_except_the_last_and_those_in_use(cache, registry, home, monkeypatch):
+    """Otherwise a day's swaps would fill the volume."""
+    monkeypatch.setattr(model_cache, "_SPARE_BYTES", 1)
+    records = [replace(registry.record, version=str(number)) for number in range(5)]
+    for age_s, record in enumerate(records):
+        with cache.files(record):
+            pass
+        with cache.files(record) as directory:
+            os.utime(directory, (0, time.time() - 100 * age_s))
+    with cache.files(records[3]):
+        cache.remember(Rollout(records[4]))
+    registry.away = True
+    for record in (records[0], records[3], records[4]):
+        assert use(cache, record)
+    assert len(kept(home)) == 4, "those three, and the roll-out"
+
+
+def test_turn_waits_for_another_process_that_loads_the_same_version(cache, registry, home):
+    """Another version does not wait."""
+    program = (
+        "import sys, pathlib, types; from worker.rollout.load.model_cache import ModelCache\n"
+        "with ModelCache(None, pathlib.Path(sys.argv[1]), 'heimdall').turn(types.SimpleNamespace(version='7'), id):\n"
+        "    print(flush=True); input()"
+    )
+    waits = []
+    with subprocess.Popen(
+        [sys.executable, "-c", program, home], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as other:
+        other.stdout.readline()
+        with cache.turn(replace(registry.record, version="8"), lambda: waits.append("8")):
+            assert waits == []
+        with cache.turn(registry.record, lambda: waits.append(other.kill())):
+            assert waits
 
 
 def test_cached_files_can_be_loaded(cache, registry):

@@ -15,6 +15,7 @@ from heimdall_apps.cli.commands.model.check.report import Report
 from heimdall_apps.cli.commands.model.inputs import Candidate
 from heimdall_apps.cli.console.finding import State
 from heimdall_apps.cli.main import app
+from tests.support.ballast import with_ballast
 from tests.support.checked_models import examined, only, statuses
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.iq_graphs import LENGTH, iq_contract, node, write_model, write_recording
@@ -82,6 +83,25 @@ def test_nan_that_an_operator_hides_gives_a_warning(tmp_path, operator):
     assert "clamp_min" in finding.cure
     assert "noise, 2 receivers" in finding.figures["items"]
     assert "noise, 3 receivers" not in finding.figures["items"]
+
+
+@pytest.mark.parametrize("opset", [10, 22, 24])
+def test_nan_is_found_in_old_and_new_opsets(tmp_path, opset):
+    """ONNX Runtime has no random operators from opset 22 on."""
+    nodes = [node("level ReduceL2 iq"), node("unit Div iq level"), node("above Greater unit zero")]
+    nodes += [node("count Cast above", to=TensorProto.FLOAT), node("mean ReduceMean count", keepdims=0)]
+    nodes += [node("batch Shape iq"), node("rows Gather batch first"), node("shape Concat rows two", axis=0)]
+    constants = CONSTANTS | {"first": np.int64([0]), "two": np.int64([2])}
+    path = write_model(tmp_path, [*nodes, node("position Expand mean shape")], iq_contract(), opset, **constants)
+    assert [(finding.what, finding.state) for finding in looked_into(path)] == [("NaN", State.NOTE)]
+
+
+@pytest.mark.parametrize("is_split", [True, False])
+def test_nan_is_found_beside_large_weights(tmp_path, is_split):
+    """They are read from their own place, inside the graph's file or beside it."""
+    path = write_model(tmp_path, [*DIVIDED, *HEAT_MAP], iq_contract(), **CONSTANTS)
+    onnx.save(with_ballast(512)(onnx.load(path)), path, save_as_external_data=is_split)
+    assert [finding.what for finding in looked_into(path)] == ["NaN"]
 
 
 @pytest.mark.parametrize("name", HARMLESS)

@@ -223,8 +223,9 @@ class Settings(BaseSettings):
     download_timeout_s: float = Field(600.0, gt=0, description="Timeout for downloading a model version, in seconds.")
     state_dir: Path | None = Field(
         None,
-        description="Folder in which the serving model versions are cached. It speeds up restarts, and lets the "
-        "worker start while the registry is down.",
+        description="Folder in which the serving model versions are cached. It speeds up restarts, lets the "
+        "worker start while the registry is down, and lets workers share a "
+        "[large network](deployment.md#large-networks).",
     )
     proof_timeout_s: float = Field(
         45.0,

@@ -16,11 +16,16 @@ MIB = 1 << 20
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
+def write_large(path: Path, layers: int) -> Path:
+    """Write the test model with further matrices of 16 MiB each, in a file of their own."""
+    return save_split(with_ballast(2048, layers)(onnx.load(write_model(path))), path, f"{path.name}.data")
+
+
 @pytest.fixture(scope="module")
 def large(tmp_path_factory: pytest.TempPathFactory):
-    """Yield the test model with ten further matrices of 16 MiB, in a file of their own."""
+    """Yield a model of 160 MiB."""
     folder = tmp_path_factory.mktemp("large")
-    yield save_split(with_ballast(2048, layers=10)(onnx.load(write_model(folder / "model.onnx"))), folder / "net.onnx")
+    yield write_large(folder / "net.onnx", layers=10)
     shutil.rmtree(folder)
 
 
@@ -69,14 +74,12 @@ def overwrite(file: Path) -> None:
         content.write(b"\x3e" * file.stat().st_size)
 
 
-async def test_version_beyond_the_limit_is_refused_with_the_setting(own_station: Station, large: Path, tmp_path: Path):
+async def test_version_beyond_the_limit_is_refused_with_the_setting(own_station: Station, tmp_path: Path):
     """Its size alone may show that, or only its validation. The worker serves on, and keeps none of its files."""
     own_station.worker(HEIMDALL_PROOF_MEMORY_BYTES=str(400 * MIB), HEIMDALL_STATE_DIR=str(tmp_path / "kept"))
-    model = onnx.load(large)
-    onnx.save(model, whole := tmp_path / "whole.onnx")  # ONNX Runtime holds such weights twice.
-    larger = save_split(with_ballast(2048, layers=26)(onnx.load(write_model(tmp_path / "m.onnx"))), tmp_path / "l.onnx")
+    larger, smaller = (write_large(tmp_path / f"{layers}.onnx", layers) for layers in (26, 24))
     async with publisher(own_station.amqp_url) as jobs:
-        for file, is_listed in ((larger, True), (whole, False)):
+        for file, is_listed in ((larger, True), (smaller, False)):
             own_station.registry.register(file, alias="production")
             reply = await command(jobs, command="reload")
             assert "HEIMDALL_PROOF_MEMORY_BYTES" in reply["detail"]

@@ -376,7 +376,7 @@ def log_apart(team, tmp_path, model):
     logged = team.client.create_logged_model(run.experiment_id, "model", source_run_id=run.run_id)
     onnx.save(model, tmp_path / "model.onnx")
     team.client.log_model_artifact(logged.model_id, tmp_path / "model.onnx")
-    version = team.client.create_model_version(team.name, f"models:/{logged.model_id}", run.run_id).version
+    version = team.client.create_model_version(team.name, logged.artifact_location, run.run_id).version
     return run.run_id, str(version)
 
 

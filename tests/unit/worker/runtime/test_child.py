@@ -72,8 +72,8 @@ def test_child_is_killed_at_its_time_limit(monkeypatch, code, share, death):
 def test_memory_that_is_taken_in_preparation_does_not_count_against_the_limit(modules):
     """The work has its whole limit beside it, and no more."""
     (modules / "prepared.py").write_text(f"{WORK}def prepare(order):\n    global held; held = bytes({600 * MIB})\n")
-    ended = run_child("prepared", {"code": f"a = bytes({300 * MIB}); tell({{}}); bytes({300 * MIB})"}, LIMITS)
-    assert (ended.lines, ended.death) == ([{}], "needs more than 512 MiB of memory")
+    ended = run_child("prepared", {"code": f"a = bytes({400 * MIB}); tell(order); bytes({200 * MIB})"}, LIMITS)
+    assert (len(ended.lines), ended.death) == (1, "needs more than 512 MiB of memory")
 
 
 def test_long_lived_child_can_get_a_memory_limit():

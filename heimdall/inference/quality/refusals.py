@@ -12,7 +12,13 @@ from heimdall.inference.features.propagation import stated_propagation
 from heimdall.inference.model.model import Model
 from heimdall.inference.parsing.recording import JobDataset
 from heimdall.inference.quality.evidence import Evidence
-from heimdall.inference.quality.signal_warnings import about_fault, causes_of_no_signal, clock_offsets, refused_loops
+from heimdall.inference.quality.signal_warnings import (
+    about_fault,
+    causes_of_no_signal,
+    clock_offsets,
+    misread_layout,
+    refused_loops,
+)
 from heimdall.numerics.arrival.searching.faults import Fault
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, LARGEST_SITE_M, count_sites, describe_sites, shared_sites
 
@@ -37,7 +43,7 @@ def require_usable_statement(model: Model, job: JobDataset) -> None:
 
 def require_meaningful_arrivals(evidence: Evidence) -> None:
     """Raise a `JobError` unless enough distinct receivers have measured the arrival of one transmission."""
-    if cause := about_fault(Fault.BACK_TO_BACK, evidence) or about_fault(Fault.OTHER_CHANNEL_COUNT, evidence):
+    if cause := evidence.measured.faults and misread_layout(evidence):
         raise MalformedIq(cause)
     _require_common_signal(evidence)
     if evidence.measured.faults:

@@ -19,6 +19,11 @@ _TEXTS: Final = {
         "the dataset has another number of channels than the receivers {names}: list every receiver that it holds, "
         "and no other"
     ),
+    Fault.PLANAR: (
+        "the I and Q values of {names} are stored apart, but a dataset has the layout [sample][receiver][I, Q]: for a "
+        "complex array `iq` of the shape [receiver][sample], send `iq.T.tobytes()`"
+    ),
+    Fault.CONSTANT: "the samples of {names} are all zero, or constant: check that receiver, and what fills its channel",
     Fault.IDENTICAL: (
         "the recordings of {names} are identical, so they give no time difference: use a separate recording for each "
         "receiver"
@@ -60,6 +65,7 @@ _RECORDING_FAULTS: Final = {
     Fault.CLIPPED: WarningCode.CLIPPED_RECORDING,
     Fault.MIRRORED: WarningCode.IQ_SWAPPED,
 }
+_MISREAD_LAYOUTS: Final = (Fault.PLANAR, Fault.BACK_TO_BACK, Fault.OTHER_CHANNEL_COUNT)
 _REFUSED_LOOPS: Final = (Fault.LOOP_TOO_SHORT, Fault.LOOP_SWEEPS, Fault.LOOP_IMPOSSIBLE, Fault.LOOP_WITHOUT_DELAY)
 _CONFIRM_LOOP: Final = (
     "A second beacon or an echo can mislead such a fix: confirm it with a signal that does not repeat"
@@ -97,7 +103,12 @@ def causes_of_no_signal(evidence: Evidence) -> list[str]:
     """Return messages that describe the known reasons why too few receivers detected a signal."""
     of_clocks = (f"{name}: {reason}" for name, reason in clock_offsets(evidence).items())
     of_search = _about_each((Fault.TOO_SHORT, *_REFUSED_LOOPS, Fault.NOT_SEARCHED), evidence)
-    return [*_about_each(tuple(_RECORDING_FAULTS), evidence), *of_clocks, *of_search]
+    return [*_about_each((Fault.CONSTANT, *_RECORDING_FAULTS), evidence), *of_clocks, *of_search]
+
+
+def misread_layout(evidence: Evidence) -> str | None:
+    """Return the cause and the cure if the dataset has another layout than the job declares."""
+    return next(iter(_about_each(_MISREAD_LAYOUTS, evidence)), None)
 
 
 def refused_loops(evidence: Evidence) -> list[str]:

@@ -281,7 +281,9 @@ def steadied(capture: Capture) -> Capture:
 
 def refuse_wrong_datatype(capture: Capture) -> None:
     """Raise CaptureError if bytes evidently have another datatype. Once they are converted, no worker can see that."""
-    if isinstance(capture.samples, bytes) and (cause := why_misread(capture.samples, Datatype.parse(capture.datatype))):
+    if not isinstance(capture.samples, bytes):
+        return
+    if cause := why_misread(capture.samples, Datatype.parse(capture.datatype), capture.num_channels):
         raise CaptureError(cause)
 
 

@@ -53,6 +53,8 @@ class Fault(IntFlag):
     LOOP_WITHOUT_DELAY = 2048
     BACK_TO_BACK = 4096
     OTHER_CHANNEL_COUNT = 8192
+    PLANAR = 16384
+    CONSTANT = 32768
 
 
 def sample_faults(recordings: AlignedRecordings, sample: int) -> dict[Fault, list[int]]:

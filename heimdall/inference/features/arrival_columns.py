@@ -3,7 +3,7 @@
 import math
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
@@ -13,9 +13,11 @@ from numpy.typing import NDArray
 from heimdall.errors.jobs import NonFiniteIq
 from heimdall.inference.contract.timing import Timing
 from heimdall.inference.features.propagation import may_be_sky_wave, stated_propagation
+from heimdall.inference.features.receiver_rows import dead_channels
 from heimdall.numerics.arrival.fixed_band.correlator import arrivals_in_parts, arrivals_together
-from heimdall.numerics.arrival.recordings import AlignedRecordings
+from heimdall.numerics.arrival.recordings import AlignedRecordings, around
 from heimdall.numerics.arrival.searching.comparison import SearchSpec
+from heimdall.numerics.arrival.searching.faults import Fault
 from heimdall.numerics.arrival.searching.found import FoundSignal
 from heimdall.numerics.arrival.searching.search import find_signals
 from heimdall.numerics.arrival.spec import ArrivalSpec, Band
@@ -157,7 +159,15 @@ def _measurement(job: TimingJob, timing: Timing, found: FoundSignal, source: str
     }
     start, stop = found.span
     signal = Signal(band_hz=found.band, start_s=start / rate, duration_s=(stop - start) / rate, source=source)
-    return ArrivalMeasurement(columns, signal, found)
+    return ArrivalMeasurement(columns, signal, found if found.arrivals.heard.all() else _naming_dead(job, found))
+
+
+def _naming_dead(job: TimingJob, found: FoundSignal) -> FoundSignal:
+    """Mark the receivers whose samples are constant. Of a streamed recording, only the middle is read for that."""
+    samples, length = job.samples, job.samples.shape[1]
+    if isinstance(samples, StreamedSamples):
+        samples = samples.read(*around(length // 2, _TOGETHER_SAMPLES // len(samples), (0, length)))
+    return replace(found, faults={**found.faults, **dict.fromkeys(dead_channels(samples), Fault.CONSTANT)})
 
 
 def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str]:
@@ -177,7 +187,8 @@ def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str
 
 def _search_of(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) -> tuple[AlignedRecordings, SearchSpec]:
     max_lag_s = _max_lag_s(timing, job.receivers, job.center_frequency_hz, job.transmitter)
-    unlikely_s = max(_ECHO_S - ECHO_BASELINES * _crossing_s(job.receivers), 0.0) if timing.max_lag_s == "auto" else 0.0
+    crossing_s = _crossing_s(job.receivers)
+    unlikely_s = max(_ECHO_S - ECHO_BASELINES * crossing_s, 0.0) if timing.max_lag_s == "auto" else 0.0
     spec = SearchSpec(
         bands=bands,
         max_lag_s=max_lag_s,
@@ -190,6 +201,7 @@ def _search_of(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) -
         may_retune=timing.max_offset_hz == "auto",
         may_fly=stated_propagation(job.transmitter) == "line_of_sight",
         may_loop=job.may_loop,
+        crossing_s=crossing_s,
     )
     return AlignedRecordings.aligned(job.samples, job.sample_rate_hz, np.array(_time_errors_s(job.receivers))), spec
 

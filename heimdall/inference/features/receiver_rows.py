@@ -21,6 +21,8 @@ Silent = Callable[[Sequence[int]], tuple[int, ...]]
 """A callback that takes channel indices and returns the ones without a signal."""
 TOGETHER_IQ: Final = 1 << 17
 """Number of complex samples whose features are computed at once: 1 MiB."""
+DEAD: Final = "its samples are constant, without any signal or noise: check the receiver"
+"""The reason for leaving out one of the `dead_channels`."""
 _NOBODY: Final[Mapping[int, str]] = MappingProxyType({})
 
 

@@ -8,11 +8,13 @@ from typing import Final
 
 import numpy as np
 
+from heimdall.inference.features.receiver_rows import DEAD
 from heimdall.inference.fields.json_fields import FixMembers, Json
 from heimdall.inference.fields.receivers import geolocation_json, receiver_json
 from heimdall.inference.model.outputs import Estimate
 from heimdall.inference.quality.evidence import Evidence
 from heimdall.inference.quality.signal_warnings import clock_offsets
+from heimdall.numerics.arrival.searching.faults import Fault
 from heimdall.numerics.geo.paths import travel_time_s
 from heimdall.numerics.geo.sites import coordinates_of
 from heimdall.wire.time import NANOSECONDS
@@ -110,6 +112,7 @@ def _all_residuals_ns(evidence: Evidence, fix: Estimate, known_ns: list[float]) 
 
 def _ignored(evidence: Evidence) -> dict[str, str]:
     ignored = dict(evidence.rows.ignored) | clock_offsets(evidence)
+    ignored |= {evidence.receivers[index].id: DEAD for index in evidence.measured.having(Fault.CONSTANT)}
     unheard = _UNHEARD if evidence.job.arrivals is None else _IMPOSSIBLE
     for receiver, heard, used in zip(evidence.receivers, evidence.measured.heard, evidence.used, strict=True):
         if not used:

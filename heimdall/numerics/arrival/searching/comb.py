@@ -59,6 +59,11 @@ class Comb(NamedTuple):
     lines: Samples
     floor: Levels
 
+    def snr(self, length: int) -> Levels:
+        """Return each receiver's ratio of the lines' power to the noise's, in a recording of `length` samples."""
+        # A bin holds 1.5 / length of the noise, and the floor is its median, or ln 2 of that. These factors cancel.
+        return np.asarray((np.square(np.abs(self.lines)) / self.floor).sum(axis=1) / length)
+
 
 def has_period(magnitude: Levels, rate_hz: float, bands: tuple[Band, ...] | None) -> bool:
     """Test cheaply whether several receivers have a comb, given their spectra from `frame_spectra`."""

@@ -114,6 +114,7 @@ class SearchSpec:
         may_retune: whether to search beyond `max_offset_hz` if some receivers miss the signal.
         may_fly: whether the transmitter may be moving fast.
         may_loop: whether to search for a looped signal if too few receivers detect another.
+        crossing_s: the signal's travel time over the longest baseline.
     """
 
     bands: tuple[Band, ...] | None
@@ -127,6 +128,7 @@ class SearchSpec:
     may_retune: bool = False
     may_fly: bool = False
     may_loop: bool = False
+    crossing_s: float = math.inf
 
 
 class Comparison:

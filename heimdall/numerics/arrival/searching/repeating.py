@@ -1,15 +1,16 @@
 """Revise the result of the ordinary search for signals that repeat: looped beacons, and the receivers' own patterns.
 
 If fewer than three receivers detect a signal, and their spectra show a `comb`, `loops` measures its lines. A signal
-that has a comb but no delays is marked as interference.
+that has a comb, no delays, and neither data nor a beginning or an end, is marked as interference.
 """
 
 from dataclasses import replace
 from typing import Final
 
 import numpy as np
+import scipy.fft
 
-from heimdall.numerics.arrival.bins import spread
+from heimdall.numerics.arrival.bins import TINY, phasor, spread, tapered, tukey
 from heimdall.numerics.arrival.recordings import AlignedRecordings, around
 from heimdall.numerics.arrival.searching.comb import MIN_SAMPLES, find_comb, has_period
 from heimdall.numerics.arrival.searching.comparison import SearchSpec
@@ -24,10 +25,23 @@ from heimdall.numerics.arrival.searching.loops import (
     has_clear_lines,
     sigmas_covering_jumps,
 )
+from heimdall.numerics.arrival.searching.measurement.cells import Indices
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 
 _NO_DELAY: Final = 0.05
 """Spread of the lags, as a share of the largest likely one, that few transmitters give by chance."""
+_LOUD: Final = 10.0
+"""Power over that of all the noise, which a receiver's own pattern seldom has."""
+_DELAY_SIGMAS: Final = 3.0
+"""Spread of such a signal's lags, in their sigmas, from which it is taken for a delay."""
+_FRAMES: Final = 3
+"""Frames whose spectra are compared: the recording's halves, and its middle, which shows a burst between them."""
+_CHANGE_SIGMAS: Final = 5.0
+"""Standard errors by which the changes of two receivers' spectra must correlate, to be more than noise."""
+_LEAST_CHANGE: Final = 0.25
+"""The least such correlation. Lines of unrelated periods that fall into one bin beat, which gives a little."""
+_BINS_PER_VALUE: Final = 2.0
+"""Neighbouring bins that the Hann window makes alike."""
 
 
 def looped(
@@ -66,14 +80,42 @@ def without_own_pattern(
         return found
     stored_s = found.arrivals.lag_s[rows] + np.take(recordings.skipped, rows) / recordings.rate_hz
     # Only equal lags in a network that could have given far larger ones are evidence.
-    if spread(stored_s) > _NO_DELAY * spec.likely_lag_s:
-        return found
-    if not are_simultaneous(stored_s, np.square(found.arrivals.sigma_s[rows]), found.band):
+    are_small = spread(stored_s) <= _NO_DELAY * spec.likely_lag_s
+    if not (are_small and are_simultaneous(stored_s, np.square(found.arrivals.sigma_s[rows]), found.band)):
         return found
     if not has_period(frame_spectra(recordings, found.span, proposal.strongest), recordings.rate_hz, (found.band,)):
         return found
-    comb = find_comb(recordings.cut(*around(0, LOOP_SAMPLES, found.span)), recordings.rate_hz, (found.band,))
+    iq = recordings.cut(*around(0, LOOP_SAMPLES, found.span))
+    comb = find_comb(iq, recordings.rate_hz, (found.band,))
     if not has_clear_lines(comb):  # `has_period` expects independent receivers, and is often wrong for equal ones.
+        return found
+    # A preamble repeats exactly too. But its receivers are not quiet, and its lags are large for a small network.
+    least_delay_s = max(_NO_DELAY * spec.crossing_s, _DELAY_SIGMAS * np.median(found.arrivals.sigma_s[rows]))
+    is_preamble = spread(stored_s) > least_delay_s and np.median(comb.snr(iq.shape[1])[rows]) > _LOUD
+    if is_preamble or _changes(recordings, found, rows, comb.period_s):
         return found
     faults = {row: found.faults.get(row, Fault(0)) | Fault.LOOP_WITHOUT_DELAY for row in rows.tolist()}
     return replace(found, faults={**found.faults, **faults}, period_s=comb.period_s)
+
+
+def _changes(recordings: AlignedRecordings, found: FoundSignal, rows: Indices, period_s: float) -> bool:
+    """Return whether the shared signal begins, ends or carries data. A keyed signal has a comb too, from its clock.
+
+    A pattern has the same spectrum in frames that lie whole periods apart. What differs between them is then each
+    receiver's own noise. The logarithm keeps a strong carrier from hiding the weak sidebands that hold the data.
+    """
+    iq = recordings.cut(*around(sum(found.span) // 2, LOOP_SAMPLES, (0, recordings.length)))[rows]
+    iq = iq * phasor(-np.outer(found.arrivals.offset_hz[rows], np.arange(iq.shape[1]) / recordings.rate_hz))
+    size, period = iq.shape[1] // 2, period_s * recordings.rate_hz
+    starts = np.rint(np.linspace(0, size, _FRAMES) // period * period).astype(np.intp)
+    frames = np.stack([iq[:, start : start + size] for start in starts], axis=1)
+    bin_hz = scipy.fft.fftfreq(size, 1 / recordings.rate_hz)
+    power = np.square(np.abs(scipy.fft.fft(tapered(frames, tukey(size, 1.0)))), dtype=np.float64)
+    floor = np.median(power, axis=(1, 2), keepdims=True) + TINY
+    levels = np.log1p(power / floor)[..., (found.band[0] <= bin_hz) & (bin_hz <= found.band[1])]
+    levels -= levels.mean(axis=2, keepdims=True)  # A change of the gain is none of the signal.
+    changes = (levels - levels.mean(axis=1, keepdims=True)).reshape(len(rows), -1)
+    changes /= np.linalg.norm(changes, axis=1, keepdims=True) + TINY
+    correlation = np.median((changes @ changes.T)[np.triu_indices(len(rows), 1)])
+    values = max((_FRAMES - 1) * levels.shape[2] / _BINS_PER_VALUE, 1.0)
+    return bool(correlation > max(_CHANGE_SIGMAS / np.sqrt(values), _LEAST_CHANGE))

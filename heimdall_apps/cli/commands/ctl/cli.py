@@ -4,6 +4,7 @@ import asyncio
 import os
 from functools import partial
 from getpass import getuser
+from typing import Annotated
 
 import orjson
 import typer
@@ -23,10 +24,14 @@ from heimdall_apps.cli.commands.ctl.view import live, show
 from heimdall_apps.cli.console.exits import ExitCode, command_app, error_exit
 from heimdall_apps.cli.console.messages import silence_amqp, stdout
 from heimdall_apps.cli.options.option_groups import grouped
+from heimdall_apps.cli.options.parameters import option
 from worker.rollout.plan import CANARY, SHADOW, share_text
 from worker.runtime.errors import Unavailable
 
 _ALL_PERCENT = 100.0
+Force = Annotated[
+    bool, option("--force", "Promote the version even if it has failed its trial, or is marked as failed.")
+]
 
 app = command_app(
     name="ctl",
@@ -43,7 +48,12 @@ app = command_app(
 @app.command()
 @grouped
 def promote(
-    version: o.Version, *, report: o.Report = False, fleet: o.FleetOptions, registry: o.RegistryOptions
+    version: o.Version,
+    *,
+    force: Force = False,
+    report: o.Report = False,
+    fleet: o.FleetOptions,
+    registry: o.RegistryOptions,
 ) -> None:
     """Promote a version to production once all workers validate it. Revert if any worker fails to switch."""
     rollouts = _rollouts(registry)
@@ -52,7 +62,7 @@ def promote(
         "reload",
         registry.name,
         promotion=rollouts.promotion(version),
-        preflight=lambda: _warnings(rollouts, version) + _objections(rollouts, version, fleet.url, registry.name),
+        preflight=partial(_promotion_preflight, rollouts, version, fleet.url, registry.name, force=force),
     )
     _run(fleet, order, report=report)
 
@@ -189,10 +199,11 @@ def _warnings(rollouts: Rollouts, version: str) -> list[str]:
     return warnings_about(rollouts, version)
 
 
-def _objections(rollouts: Rollouts, version: str, url: str, name: str) -> list[str]:
+def _promotion_preflight(rollouts: Rollouts, version: str, url: str, name: str, *, force: bool) -> list[str]:
     from heimdall_apps.cli.commands.ctl.preflight import objections  # noqa: PLC0415 - other commands start faster without it
 
-    return objections(rollouts, version, url, name)
+    held = objections(rollouts, version, url, name, force=force)
+    return _warnings(rollouts, version) + held
 
 
 def _user(url: str) -> str:

@@ -64,7 +64,7 @@ class Order:
         instance: the worker to address, or None for all workers.
         change: changes the registry once the workers have authorised the user. None if no change is needed.
         promotion: used instead of `change` when the workers must validate a version first.
-        preflight: returns the warnings to show before anything is changed.
+        preflight: returns the warnings to show before anything is changed. It may refuse with `ModelRejected`.
     """
 
     title: str

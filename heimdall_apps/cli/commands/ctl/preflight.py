@@ -1,4 +1,4 @@
-"""Warnings shown to the operator before a version becomes production, canary or shadow. All calls block."""
+"""Warnings and refusals before a version becomes production, canary or shadow. All calls block."""
 
 from pathlib import Path
 from typing import Final
@@ -11,6 +11,7 @@ from heimdall.inference.contract.document import METADATA_KEY, ModelContract, pa
 from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME
 from heimdall.wire.text import printable
 from heimdall.wire.validation import explain
+from heimdall_apps.cli.commands.ctl.checklist import Point
 from heimdall_apps.cli.commands.ctl.compatibility import newly_refused
 from heimdall_apps.cli.commands.ctl.evidence import fleet_figures
 from worker.rollout.contradiction import contradict_together
@@ -43,23 +44,35 @@ def warnings_about(registry: Registry, version: str) -> list[str]:
     return overridden + (list(map(printable, _differences(registry, production, record))) if production else [])
 
 
-def objections(registry: Registry, version: str, amqp_url: str, name: str) -> list[str]:
-    """Return what `heimdall model judge` holds against a version that workers have tried beside production."""
-    production = _production_besides(registry, version)
-    if production is None:
-        return []
-    fleet = fleet_figures(amqp_url, name)
-    is_tried = bool(summarise(version, fleet.reports(version))["compared_count"])
-    points = fleet.judge(registry.find(version=version), production.version)
-    return [
-        printable(
-            f"version {version} {_STATES[point.state]} the check `{point.name}` of `heimdall model judge`: "
-            f"{point.detail}"
+def objections(registry: Registry, version: str, amqp_url: str, name: str, *, force: bool) -> list[str]:
+    """Return what `heimdall model judge` holds against promoting a version that workers have tried beside production.
+
+    Raises:
+        ModelRejected: the version fails a check, or is marked as failed, and `force` is not given.
+    """
+    record, production = registry.find(version=version), _production_besides(registry, version)
+    rollback = rollback_of(version, record.tags)
+    points, is_tried = list[Point](), False
+    if production is not None:
+        fleet = fleet_figures(amqp_url, name)
+        points, rollback = fleet.judge(record, production.version), fleet.rollback(record)
+        is_tried = bool(summarise(version, fleet.reports(version))["compared_count"])
+    # A rollback has its own warning. A version that was never compared is promoted without a trial on purpose.
+    failed = [point for point in points if point.state == "fail" and point.name != "rollback"]
+    unknown = [point for point in points if point.state == "unknown" and is_tried]
+    if (rollback or failed) and not force:
+        reasons = [*([str(rollback)] if rollback else []), *(_objection(version, point) for point in failed)]
+        raise ModelRejected(
+            f"{printable('; '.join(reasons))}. Production is unchanged. To try version {version} again, make it the "
+            "shadow or the canary. To promote it all the same, give --force"
         )
-        for point in points
-        # A rollback has its own warning. A version that was never compared is promoted without a trial on purpose.
-        if point.name != "rollback" and (point.state == "fail" or (point.state == "unknown" and is_tried))
-    ]
+    return [_objection(version, point) for point in (*failed, *unknown)]
+
+
+def _objection(version: str, point: Point) -> str:
+    return printable(
+        f"version {version} {_STATES[point.state]} the check `{point.name}` of `heimdall model judge`: {point.detail}"
+    )
 
 
 def _production_besides(registry: Registry, version: str) -> VersionRecord | None:

@@ -95,6 +95,12 @@ def register(  # noqa: PLR0913 - a command's options
             "Role of the version. With `production`, workers validate it before it replaces the current one.",
         ),
     ] = o.Alias.NONE,
+    force: Annotated[
+        bool,
+        option(
+            "--force", "With --alias production: serve the version even if it has failed its trial, or is marked so."
+        ),
+    ] = False,
     metric: o.Metrics = None,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     max_batch: o.MaxBatch = 32,
@@ -109,6 +115,8 @@ def register(  # noqa: PLR0913 - a command's options
     """Check a model, and register it with its digest and contract. A version of --name keeps its number."""
     from heimdall_apps.cli.commands.model.register import Registration, register_model  # noqa: PLC0415 - imports AMQP
 
+    if force and alias is not o.Alias.PRODUCTION:
+        raise typer.BadParameter("--force applies only to --alias production")
     metrics = dict(_metric(text) for text in metric or [])
     with _errors():
         wanted = Registration(
@@ -124,6 +132,7 @@ def register(  # noqa: PLR0913 - a command's options
             amqp_url=url,
             contract_from=contract_from,
             inherit_contract=inherit_contract,
+            force=force,
         )
         registered = register_model(wanted, stdout(soft_wrap=True))
     if not registered:

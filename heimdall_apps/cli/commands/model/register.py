@@ -13,7 +13,7 @@ from heimdall.inference.model.files import file_digest
 from heimdall_apps.cli.commands.ctl.execution import NoWorkers, carry_out, promote
 from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, DEFAULT_TIMEOUT_S
 from heimdall_apps.cli.commands.ctl.order import Order
-from heimdall_apps.cli.commands.ctl.preflight import warnings_about
+from heimdall_apps.cli.commands.ctl.preflight import objections, warnings_about
 from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
 from heimdall_apps.cli.commands.ctl.status import OrderStatus
 from heimdall_apps.cli.commands.ctl.view import show as show_status
@@ -43,6 +43,7 @@ class Registration:
         amqp_url: broker of the workers that validate the version before it replaces production.
         contract_from: the version from whose contract and golden recordings to derive the contract, if any.
         inherit_contract: whether to let versions without a contract take the serving version's.
+        force: whether a version that has failed may become production.
     """
 
     model: str
@@ -57,6 +58,7 @@ class Registration:
     amqp_url: str
     contract_from: str | None = None
     inherit_contract: bool = False
+    force: bool = False
 
 
 def register_model(wanted: Registration, console: Console) -> bool:
@@ -78,6 +80,8 @@ def register_model(wanted: Registration, console: Console) -> bool:
         record = version_to_complete(found, wanted.name)
         if record is not None and record.digest is not None and wanted.contract_from is not None:
             record = None
+        if record is not None and wanted.alias == PRODUCTION and not _may_serve(record, registry, wanted, console):
+            return False
         if record is not None and wanted.inherit_contract:  # First, because this version may need it.
             _allow_inheritance(registry, wanted, console)
         may_inherit = record is not None and record.digest is None and wanted.contract is None
@@ -89,6 +93,16 @@ def register_model(wanted: Registration, console: Console) -> bool:
             if record is None:
                 return _add(whole, registry, wanted, console)
             return _complete(whole, record, registry, wanted, console)
+
+
+def _may_serve(record: VersionRecord, registry: Registry, wanted: Registration, console: Console) -> bool:
+    """Judge a version that exists already, as `heimdall ctl promote` does."""
+    try:
+        show_warnings(objections(registry, record.version, wanted.amqp_url, wanted.name, force=wanted.force), console)
+    except ModelRejected as error:
+        console.print(str(error))
+        return False
+    return True
 
 
 def _complete(

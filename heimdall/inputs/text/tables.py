@@ -34,8 +34,6 @@ _GROUPING_SPACE: Final = re.compile(r"(?<=\d)\s(?=\d{3}(?!\d))")
 _OTHER_SPACE: Final = re.compile(r"[\u00a0\u2000-\u200a\u202f\u205f\u3000]")
 _INVISIBLE: Final = re.compile(r"[\u00ad\u200b\u200e\u200f\u2060\ufeff]")
 """Matches the soft hyphen, and the spaces and direction marks without a width, which copying leaves behind."""
-_PIPES: Final[dict[Path, bytes]] = {}
-"""Cached contents of pipes. A pipe can be read only once, but a table may be parsed several times."""
 _DEGREES: Final[tuple[Axis, Axis]] = ("latitude", "longitude")
 _WORKBOOK: Final = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _COMPRESSED: Final = (b"\x1f\x8b", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
@@ -209,16 +207,14 @@ def read_text(path: Path, where: str, if_too_large: str = "") -> str:
     """Read a table's file.
 
     Args:
-        path: a file or a pipe.
+        path: a file, or a pipe, which gives its content only once.
         where: the file's name, for messages.
         if_too_large: advice to append to the error if the file exceeds `MAX_TABLE_BYTES`.
 
     Raises:
         CaptureError: it is unreadable, too large, a workbook, compressed, or not Unicode.
     """
-    data = _PIPES[path] if path in _PIPES else _read_within_limit(path, where, if_too_large)
-    if not path.is_file():
-        _PIPES[path] = data
+    data = _read_within_limit(path, where, if_too_large)
     refuse_binary(data, where)
     return unicodedata.normalize("NFC", decode_text(data, where))
 

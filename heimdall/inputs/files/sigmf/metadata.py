@@ -98,6 +98,23 @@ class MetadataOnDisk(_OnDisk):
     global_: GlobalOnDisk = Field(alias="global")
     captures: Annotated[list[CaptureOnDisk], BeforeValidator(_none_is_empty)] = Field(default_factory=list)
 
+    @property
+    def offset(self) -> int:
+        """The index that the metadata give to the dataset's first sample.
+
+        That is `core:offset`, unless the first capture begins at 0, and so counts from the start of its own file.
+        """
+        return self.global_.offset if self.segments[0].sample_start else 0
+
+    @property
+    def segments(self) -> list[CaptureOnDisk]:
+        """The captures. An empty list stands for one that begins with the dataset."""
+        if self.captures:
+            return self.captures
+        offset, starts = self.global_.offset, (each.get("core:sample_start") for each in self._annotations())
+        is_relative = any(isinstance(start, int) and start < offset for start in starts)
+        return [CaptureOnDisk.model_validate({"core:sample_start": 0 if is_relative else offset})]
+
     def bands_hz(self) -> list[tuple[float, float, float, float]]:
         """Return (first sample, end sample, lower edge, upper edge) for each annotation that has frequency edges."""
         bands = []
@@ -107,7 +124,10 @@ class MetadataOnDisk(_OnDisk):
             numbers = [float(number) for number in (start, count, low, high) if isinstance(number, int | float)]
             match numbers:
                 case [start, count, low, high] if low < high:
-                    bands.append((start, start + count, low, high))
+                    later = (each.sample_start for each in self.captures if each.sample_start > start)
+                    # Without a count, an annotation ends with its capture.
+                    end = start + count if math.isfinite(count) else min(later, default=math.inf)
+                    bands.append((start, end, low, high))
         return bands
 
     def signal_spans(self) -> list[tuple[float, float]]:

@@ -147,7 +147,7 @@ def _dataset(meta: Path, info: GlobalOnDisk) -> Path:
 
 def _joined(found: SigmfPair) -> SigmfPair:
     """Merge all captures into one, with the frequency and time of the first."""
-    first, *others = found.document.captures or [CaptureOnDisk.model_validate({})]
+    first, *others = found.document.segments
     shared = (first.frequency, first.geolocation, 0)
     if any((other.frequency, other.geolocation, other.header_bytes) != shared for other in others):
         raise CaptureError(
@@ -176,11 +176,11 @@ def _extents(found: SigmfPair, whole: Interleaved) -> tuple[list[_Part], list[st
 
     Messages for the user about empty segments and unused bytes are returned too.
     """
-    info, captures = found.document.global_, found.document.captures or [CaptureOnDisk.model_validate({})]
+    info, captures = found.document.global_, found.document.segments
     frame = whole.frame_bytes
     usable = whole.data.size - sum(capture.header_bytes for capture in captures) - info.trailing_bytes
     total = max(0, usable) // frame
-    starts = [capture.sample_start - info.offset for capture in captures]
+    starts = [capture.sample_start - found.document.offset for capture in captures]
     ends = [min(total, end) for end in [*starts[1:], total]]
     parts, notes, headers, lost = [], [], 0, 0
     origin = _index_lead(captures[0]) or 0

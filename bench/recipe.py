@@ -125,7 +125,7 @@ class Recipe:
         times = StepTimes()
         run = Run.allocate(model, [items_of(spec, times)[0] for spec in specs])
         run.fill(range(len(jobs)))
-        fixes = read_fixes(model, list(zip(specs, [item.length for item in run.items], run.compute(), strict=True)))
+        fixes = read_fixes(model, list(zip(specs, [item.index for item in run.items], run.compute(), strict=True)))
         located = [LocatedJob(spec, self._model, [fix]) for spec, fix in zip(specs, fixes, strict=True)]
         return [_encode(members, members["timestamp"]) for members in result_members(located, _STALE_MS / 1000)]
 

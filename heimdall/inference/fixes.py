@@ -98,7 +98,7 @@ def read_fixes(model: Model, items: Sequence[tuple[JobSpec, int, RawOutput]]) ->
     """Convert each item's raw model output to an assessed fix, or to the error that prevents one.
 
     Args:
-        items: for each item, its job, its number of IQ samples per receiver, and its output.
+        items: for each item, its job, its index in that job, and its output.
     """
     if not items:
         return []
@@ -122,9 +122,9 @@ def read_fixes(model: Model, items: Sequence[tuple[JobSpec, int, RawOutput]]) ->
     ]
 
 
-def _assessed(model: Model, job: JobSpec, length: int, output: RawOutput, estimate: Estimate) -> Assessment | JobError:
+def _assessed(model: Model, job: JobSpec, index: int, output: RawOutput, estimate: Estimate) -> Assessment | JobError:
     try:
-        return assess(model, job.recording, length, output.rows, output.row, estimate, job.confidences)
+        return assess(model, job.recording, index, output.rows, output.row, estimate, job.confidences)
     except JobError as error:
         return error.detach_traceback()
 

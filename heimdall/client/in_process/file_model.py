@@ -162,7 +162,7 @@ class FileModel:
             times.inference += took_s
         try:
             pairs = zip(run.items, outputs, strict=True)
-            fixes = read_fixes(self.model, [(item.job, item.length, output) for item, output in pairs])
+            fixes = read_fixes(self.model, [(item.job, item.index, output) for item, output in pairs])
         except ValueError as error:  # A worker finds this out in its warm-up.
             raise ModelRejected(f"the model's outputs do not match its contract: {error}") from error
         return dict(zip(run.items, fixes, strict=True))

@@ -18,6 +18,7 @@ from heimdall.errors.jobs import InferenceFailed, JobError, MalformedEnvelope
 from heimdall.inference.features.receiver_rows import AssignedCapture
 from heimdall.inference.features.tensors import Tensors
 from heimdall.inference.fixes import JobSpec, LocatedItem, RawOutput, read_fixes
+from heimdall.inference.misleading import refuse_if_misleading
 from heimdall.inference.model.model import Model, Outputs
 from heimdall.inference.parsing.reading import read_json, read_sigmf
 from heimdall.inference.parsing.recording import JobDataset
@@ -76,7 +77,7 @@ class Rerun:
         item = self._step("decode", lambda: model.item(job.recording, index), _describe_item)
         tensors = self._step("features", lambda: model.features(item), _describe_tensors)
         outputs = self._step("inference", lambda: _infer(model, tensors), _describe_outputs)
-        self._step("fix", lambda: _read_fix(model, job, item, tensors | outputs), _describe_fix)
+        self._step("fix", lambda: _read_fix(model, job, index, item, tensors | outputs), _describe_fix)
 
     def _step[ResultT](self, name: str, work: Callable[[], ResultT], describe: Callable[[ResultT], str]) -> ResultT:
         where = {"step": name} | ({} if self.sample is None else {"sample": self.sample})
@@ -141,10 +142,11 @@ def _infer(model: Model, tensors: Tensors) -> Outputs:
         raise InferenceFailed(str(error)) from error
 
 
-def _read_fix(model: Model, job: JobSpec, item: AssignedCapture, values: Outputs) -> LocatedItem:
+def _read_fix(model: Model, job: JobSpec, index: int, item: AssignedCapture, values: Outputs) -> LocatedItem:
+    refuse_if_misleading(model, values, 0, item)
     row = {name: values[name][0] for name in (*model.contract.outputs, *model.plan.measures)}
     output = RawOutput(item.rows, row, item.capture.clipped)
-    (located,) = read_fixes(model, [(job, item.capture.samples.shape[1], output)])
+    (located,) = read_fixes(model, [(job, index, output)])
     if isinstance(located, JobError):
         raise located
     return located

@@ -13,6 +13,7 @@ from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.features.receiver_rows import TOGETHER_IQ, AssignedCapture, ReceiverRows
 from heimdall.inference.features.tensors import Tensors
 from heimdall.inference.fixes import JobSpec, RawOutput
+from heimdall.inference.misleading import refuse_if_misleading
 from heimdall.inference.model.model import Model
 
 TIMED_TOGETHER_IQ: Final = 1 << 19
@@ -193,7 +194,12 @@ class Run:
         for row, assigned in captures:
             item = self.items[row]
             item.times.features += took
-            self.decoded[item] = assigned.rows, assigned.capture.clipped
+            try:
+                refuse_if_misleading(self.model, self.tensors, row, assigned)
+            except Exception as error:
+                self._fail(item, error)
+            else:
+                self.decoded[item] = assigned.rows, assigned.capture.clipped
 
     def _without_outlier(self, row: int, assigned: AssignedCapture) -> AssignedCapture:
         """Fill the row again if one receiver alone puts the item far outside the training data."""

@@ -17,10 +17,10 @@ The correlations between signal statistics are reduced by this fraction, because
 _STANDS_OUT: Final = 2.0
 """A receiver stands out if the job is this many times more unfamiliar with it, whichever other one is left out."""
 _FAR_OUTSIDE: Final = 1000.0
-"""Multiple of the check's limit above which a model's answer means nothing.
+"""Multiple of the check's limit above which a model's answer may mean nothing.
 
-With the example models, a signal that starts 5 % late scores up to 200 times the limit, and is located as well as any.
-Noise alone scores over 3,000 times the limit.
+With the example models, noise alone scores over 3,000 times the limit. So does a signal that starts late, and is
+located as well as any, so `heimdall.inference.misleading` decides.
 """
 _FEWEST_FOR_OUTLIER: Final = 3
 _DIGITS: Final = 6
@@ -62,7 +62,7 @@ class Familiarity:
 
 
 def is_far_outside(check: Check, score: float) -> bool:
-    """Return whether a job is so unlike the training data that the model's answer means nothing."""
+    """Return whether a job is so unlike the training data that the model's answer may mean nothing."""
     return check.above is not None and score > _FAR_OUTSIDE * check.above > 0
 
 

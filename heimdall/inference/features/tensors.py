@@ -36,6 +36,7 @@ from heimdall.inference.features.measurements import (
 from heimdall.inference.features.misplaced import misplaced_receivers
 from heimdall.inference.features.receiver_columns import GroupArrivals, ReceiverColumns
 from heimdall.inference.features.receiver_rows import (
+    DEAD,
     AssignedCapture,
     ItemGroup,
     ReceiverRows,
@@ -49,7 +50,7 @@ from heimdall.numerics.signal.spectrogram.log_mel import LogMel
 
 Tensors = dict[str, NDArray[Any]]
 
-FEATURES_VERSION: Final = 8
+FEATURES_VERSION: Final = 9
 """Version of the feature computation, on which cached outputs and golden vectors depend.
 
 Increment it whenever the same contract and input start to give different features.
@@ -58,7 +59,6 @@ Increment it whenever the same contract and input start to give different featur
 _CANONICAL: Final = ("batch", "receiver", "mel", "frame", "iq", "sample", "column")
 _IQ_COMPONENTS: Final = 2
 _ALL_ZERO: Final = "all samples are zero, or constant: check the receivers, and the program that fills the job"
-_DEAD: Final = "its samples are constant, without any signal or noise: check the receiver"
 _OUTLIER: Final = "its signal is far outside the training data, while the others' are not: check its gain and antenna"
 
 
@@ -77,8 +77,9 @@ class FeaturePlan:
         self.assigner = RowAssigner(contract)
         """Assigns a job's receivers to rows of the input tensors."""
         self._measured_shapes = packed_shapes(contract)
-        self._familiar = next((check for check in contract.checks if check.statistics), None)
-        self._familiarity = self._familiar and self._familiar.statistics and Familiarity(self._familiar.statistics)
+        self.familiar = next((check for check in contract.checks if check.statistics), None)
+        """The out-of-distribution check, if the contract has one."""
+        self._familiarity = self.familiar and self.familiar.statistics and Familiarity(self.familiar.statistics)
         self._columns = ReceiverColumns(contract)
         self._log_mels = {n: LogMel(i.spec) for n, i in contract.inputs.items() if isinstance(i, LogMelInput)}
         self._layout = lru_cache(maxsize=64)(self._layout_of)
@@ -109,7 +110,7 @@ class FeaturePlan:
         if len(capture.non_finite) > spare:
             raise NonFiniteIq("; ".join(f"channel {channel}, {why}" for channel, why in capture.non_finite))
         if as_it_is:
-            return self._item(capture, {})
+            return self._item(capture._replace(may_fly=False), {})
         swapped = misplaced_receivers(capture.receivers)
         unusable = {**swapped, **dict(capture.non_finite)} if capture.non_finite else swapped
         if len(unusable) > spare:
@@ -122,7 +123,7 @@ class FeaturePlan:
                 raise MalformedIq(_ALL_ZERO)
         # The other contracts find the receivers without a signal later, by its time of arrival or its SNR.
         if dead and not (self.uses_arrivals or self._contract.needs_signals):
-            left_out = dict.fromkeys(dead, _DEAD) | unusable
+            left_out = dict.fromkeys(dead, DEAD) | unusable
             if len(left_out) <= spare:
                 return self._item(capture, left_out, tuple(swapped))
         return self._item(capture, unusable, tuple(swapped))
@@ -132,14 +133,14 @@ class FeaturePlan:
 
         The item's row of the tensors is then emptied, and must be filled again.
         """
-        if self._familiar is None or self.uses_arrivals:
+        if self.familiar is None or self.uses_arrivals:
             return None
         found = unfamiliarity_in({name: tensors[name][index] for name in self._measured_shapes})
-        if found is None or found.outlier is None or not is_far_outside(self._familiar, found.score):
+        if found is None or found.outlier is None or not is_far_outside(self.familiar, found.score):
             return None
         channels, receivers = item.rows.occupied[1].tolist(), item.capture.receivers
         can_spare = receivers and len(channels) > self._contract.receivers.min_present
-        if not can_spare or is_far_outside(self._familiar, found.without_outlier):
+        if not can_spare or is_far_outside(self.familiar, found.without_outlier):
             return None
         for name, empty in self.allocate(1, item.capture.samples.shape[1]).items():
             tensors[name][index] = empty[0]
@@ -214,8 +215,8 @@ class FeaturePlan:
         for index, (item, samples) in enumerate(zip(group.items, group.samples, strict=True), first):
             if item.rows.silent:
                 pack_heard(tensors, index, group.silent_rows(item), heard=False)
-            if self._familiar and self._familiarity:
-                pack_unfamiliarity(tensors, index, self._familiarity.of_samples(samples, self._familiar))
+            if self.familiar and self._familiarity:
+                pack_unfamiliarity(tensors, index, self._familiarity.of_samples(samples, self.familiar))
 
     def feed(self, tensors: Tensors) -> Tensors:
         """Return the graph's inputs in the graph's axis order."""

@@ -1,18 +1,19 @@
 """Run the checks of a model's contract on a fix."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
-from heimdall.errors.jobs import OutOfDistribution
 from heimdall.inference.contract.checks import Check
-from heimdall.inference.features.familiarity import is_far_outside
+from heimdall.inference.features.measurements import Unfamiliarity
+from heimdall.inference.features.receiver_rows import ReceiverRows
 from heimdall.inference.fields.json_fields import Json
 from heimdall.inference.model.outputs import Estimate
 from heimdall.inference.quality.evidence import Evidence
 from heimdall.numerics.geo.ellipse import principal_axes
 from heimdall.numerics.geo.receiver_geometry import azimuthal_gap_deg, dilution, unit_vectors
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, count_sites, describe_sites
+from heimdall.wire.geo import Receiver
 from heimdall.wire.warnings import WarningCode, Warnings
 
 NOTHING_TO_CHECK: Final = "detected by three receivers or fewer, which is too few to check the fix for consistency"
@@ -31,11 +32,7 @@ _HZ_PER_MHZ: Final = 1e6
 
 
 def run_checks(evidence: Evidence, fix: Estimate) -> tuple[Warnings, Json]:
-    """Return the warnings of the checks that fail, and the result's `quality` field.
-
-    Raises:
-        OutOfDistribution: a trained model has seen nothing like this job, such as noise alone.
-    """
+    """Return the warnings of the checks that fail, and the result's `quality` field."""
     dop = gap_deg = None
     if evidence.receivers:
         units = unit_vectors(fix.latitude_deg, fix.longitude_deg, evidence.places)
@@ -47,8 +44,11 @@ def run_checks(evidence: Evidence, fix: Estimate) -> tuple[Warnings, Json]:
     for check in evidence.model.contract.checks:
         value = values[check.flag] = _value(check, evidence, fix, geometry)
         if check.raised(value):
+            found = evidence.measured.unfamiliarity if check.statistics else None
             failed[WarningCode(check.flag)] = (
-                _unfamiliar(check, evidence) if check.statistics else _reason(check, value)
+                about_unfamiliar(check, found, evidence.job.receivers, evidence.rows)
+                if found
+                else _reason(check, value)
             )
     heard = sum(evidence.measured.heard)
     notes = [describe_sites(evidence.in_use, evidence.shared_sites)] if evidence.shared_sites else []
@@ -76,19 +76,14 @@ def wrong_frequency(range_hz: tuple[float, float], frequency_hz: float | None) -
     )
 
 
-def _unfamiliar(check: Check, evidence: Evidence) -> str:
-    """Word the warning of the out-of-distribution check, with the receiver that stands out, if one does."""
-    found = evidence.measured.unfamiliarity
-    assert found is not None, "it is measured for every contract with such a check"
+def about_unfamiliar(check: Check, found: Unfamiliarity, receivers: Sequence[Receiver], rows: ReceiverRows) -> str:
+    """Word the result of the out-of-distribution check, with the one of a job's receivers that stands out, if any."""
     reason = _reason(check, found.score)
-    if found.outlier is not None:
-        channel = evidence.rows.occupied[1][found.outlier]
-        name = evidence.receivers[found.outlier].id if evidence.receivers else f"channel {channel}"
-        reason += f"; {name} stands out (without this receiver, the score is {found.without_outlier:.3g})"
-    # A solver's times of arrival do not depend on the kind of signal.
-    if is_far_outside(check, found.score) and not evidence.model.plan.uses_arrivals:
-        raise OutOfDistribution(f"{reason}. Check that the recording holds the signal, and its level and layout")
-    return reason
+    if found.outlier is None:
+        return reason
+    channel = rows.occupied[1][found.outlier]
+    name = receivers[channel].id if receivers else f"channel {channel}"
+    return f"{reason}; {name} stands out (without this receiver, the score is {found.without_outlier:.3g})"
 
 
 def _reason(check: Check, value: float | None) -> str:

@@ -113,6 +113,13 @@ class JobQuery(BaseModel):
     rx: Annotated[list[str], Field(max_length=MAX_CHANNELS)] = Field(
         [], description="A receiver as ID=LAT,LON[,ALT]. Repeat it for each channel of an uploaded `file`."
     )
+    in_order: bool = Field(
+        False,
+        description=(
+            "Whether each uploaded `file` whose name matches no receiver is in the order of the table's rows. Three "
+            "such files need this."
+        ),
+    )
     start_s: Annotated[float, Field(ge=0, allow_inf_nan=False)] = Field(
         0.0, description="Skip this many seconds at the start of an uploaded `file`."
     )
@@ -182,6 +189,7 @@ class JobQuery(BaseModel):
             capture=self.capture,
             unpacked_bytes=_UNPACKED_BYTES,
             window=Window(self.start_s, self.duration_s),
+            in_order=self.in_order,
         )
 
 

@@ -31,22 +31,10 @@ class Place(NamedTuple):
 def missing_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
     """Return a warning if putting the receivers without an altitude at 0 m can spoil a line-of-sight fix.
 
-    They may be as high as the other receivers. If none has an altitude, they may be as high as the transmitter, but not
-    above high ground.
-
     Args:
         sigma_m: the standard deviation of a range.
     """
-    given_m = [receiver.geolocation.altitude_m for receiver in receivers if receiver.geolocation.is_3d]
-    if len(given_m) == len(receivers):
-        return None
-    likely_m = median(given_m) if given_m else min(transmitter.height_m, HIGH_GROUND_M)
-    assumed_m = [transmitter.height_m - receiver.geolocation.altitude_m for receiver in receivers]
-    possible_m = [
-        rise_m if receiver.geolocation.is_3d else rise_m - likely_m
-        for receiver, rise_m in zip(receivers, assumed_m, strict=True)
-    ]
-    if not is_harmful(receivers, transmitter, assumed_m, possible_m, sigma_m):
+    if missing_altitudes_error_m(receivers, transmitter) <= HARMFUL_SIGMAS * sigma_m:
         return None
     names = ", ".join(receiver.id for receiver in receivers if not receiver.geolocation.is_3d)
     return (
@@ -54,6 +42,24 @@ def missing_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m
         f"{transmitter.height_m:,.0f} m. If that is wrong, it biases the result: give every receiver's altitude (in a "
         "table, as the column altitude_m)"
     )
+
+
+def missing_altitudes_error_m(receivers: Sequence[Receiver], transmitter: Place) -> float:
+    """Return the `path_error_m` of putting the receivers without an altitude at 0 m.
+
+    They may be as high as the other receivers. If none has an altitude, they may be as high as the transmitter, but not
+    above high ground.
+    """
+    given_m = [receiver.geolocation.altitude_m for receiver in receivers if receiver.geolocation.is_3d]
+    if len(given_m) == len(receivers):
+        return 0.0
+    likely_m = median(given_m) if given_m else min(transmitter.height_m, HIGH_GROUND_M)
+    assumed_m = [transmitter.height_m - receiver.geolocation.altitude_m for receiver in receivers]
+    possible_m = [
+        rise_m if receiver.geolocation.is_3d else rise_m - likely_m
+        for receiver, rise_m in zip(receivers, assumed_m, strict=True)
+    ]
+    return path_error_m(receivers, transmitter, assumed_m, possible_m)
 
 
 def zero_altitudes(receivers: Sequence[Receiver], transmitter: Place, sigma_m: float) -> str | None:
@@ -134,7 +140,14 @@ def is_harmful(
     possible_m: Sequence[float],
     sigma_m: float,
 ) -> bool:
-    """Return whether it matters if the paths rise by `possible_m` instead of `assumed_m`.
+    """Return whether it matters if the paths rise by `possible_m` instead of `assumed_m`."""
+    return path_error_m(receivers, transmitter, assumed_m, possible_m) > HARMFUL_SIGMAS * sigma_m
+
+
+def path_error_m(
+    receivers: Sequence[Receiver], transmitter: Place, assumed_m: Sequence[float], possible_m: Sequence[float]
+) -> float:
+    """Return the norm of the paths' errors if they rise by `possible_m` instead of `assumed_m`.
 
     An error that all paths share does not move a fix, so the mean is subtracted.
     """
@@ -144,4 +157,4 @@ def is_harmful(
         level_m = flat_distance_m(*transmitter[:2], place.latitude, place.longitude)
         errors_m.append(math.hypot(level_m, assumed) - math.hypot(level_m, possible))
     mean_m = sum(errors_m) / len(errors_m)
-    return math.hypot(*(error_m - mean_m for error_m in errors_m)) > HARMFUL_SIGMAS * sigma_m
+    return math.hypot(*(error_m - mean_m for error_m in errors_m))

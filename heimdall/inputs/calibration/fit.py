@@ -100,6 +100,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
     wander_ppb: float = WANDER_PPB,
     gnss: Collection[str] = (),
     long_delays: bool = False,
+    bias_ns: float = 0.0,
 ) -> dict[str, FittedClock]:
     """Fit the clock of every receiver that shares a reference transmission with another receiver.
 
@@ -114,6 +115,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
         gnss: ids of receivers declared as GNSS-disciplined. If the data agree, their uncertainty does not grow with
             time.
         long_delays: whether GNSS-disciplined clocks may have large constant offsets, as unequal filters cause.
+        bias_ns: standard deviation of an error that no residual shows, such as that of the reference's position.
 
     Raises:
         CaptureError: no reference was detected by two receivers, or no plausible clocks explain the references.
@@ -141,9 +143,9 @@ def fit_clocks(  # noqa: PLR0913 - independent options
         lines = fit_lines(observations, ~steady[usable], apart_ns)
     hidden_drifts = np.where([name in gnss for name in ids], 0.0, hidden_drifts[usable])
     fit = _Fit(observations, lines, ~steady[usable], wander_ppb, max_age_s)
-    multipath_ns2 = lasting_variances_ns2(references, ids, fit.unseen_ns2(sigma_ns), expected_ns)
+    lasting_ns2 = lasting_variances_ns2(references, ids, fit.unseen_ns2(sigma_ns), expected_ns) + bias_ns**2
     for index, (name, frequency_ppm) in enumerate(zip(ids, _frequencies_ppm(references, ids), strict=True)):
-        clock = fit.clock(index, origin_ns, hidden_drifts[index], sigma_ns, multipath_ns2[index])
+        clock = fit.clock(index, origin_ns, hidden_drifts[index], sigma_ns, lasting_ns2[index])
         fitted[name] = fit.judged(index, replace(clock, frequency_ppm=frequency_ppm))
     refuse_misfit(fitted, references, expected_ns, max_drift_ppm)
     return fitted
@@ -183,7 +185,7 @@ class _Fit:
         return np.maximum(sigma_ns**2 - self._variance_ns2, 0.0)
 
     def clock(
-        self, index: int, origin_ns: int, hidden_drift: float, least_scatter_ns: float, multipath_ns2: float
+        self, index: int, origin_ns: int, hidden_drift: float, least_scatter_ns: float, lasting_ns2: float
     ) -> Clock:
         """Build the calibrated `Clock` of one receiver.
 
@@ -206,7 +208,7 @@ class _Fit:
             far = _distances_s(times_s, heard_s - first_s) > age_s
             sigma_ns[far & (sigma_ns > sigma_ns[[0, -1]].max())] = np.inf
         sigma_ns = np.hypot(sigma_ns, np.interp(times_s, heard_s - first_s, self._missed_ns(index)))
-        sigma_ns = np.hypot(sigma_ns, np.sqrt(multipath_ns2))
+        sigma_ns = np.hypot(sigma_ns, np.sqrt(lasting_ns2))
         scatter_ns = max(least_scatter_ns, float(np.sqrt(self._variance_ns2[index])))
         epoch_ns = origin_ns + round(self._lines.epoch_ns)
         return Clock(

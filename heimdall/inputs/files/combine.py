@@ -220,6 +220,7 @@ def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]
     if len(matched) == len(files) and _count(named) > 1:
         return _aligned(files, matched, options, "")
     if not matched and len(files) == len(options.receivers):
+        options.require_known_order([captures[0].title for captures in files])
         return _aligned(
             files,
             options.receivers,

@@ -76,7 +76,8 @@ def load_together(
     """Read simultaneous recordings, one single-channel file per receiver, into one capture.
 
     Args:
-        files: paths, or patterns such as `*.wav`. They are matched to `options.receivers` by name, or else by order.
+        files: paths, or patterns such as `*.wav`. They are matched to `options.receivers` by name, or else by order;
+            see `ReadOptions.in_order`.
         options: information that the files lack, such as the receivers' positions.
         warn: whether to log a warning if the recordings are reduced or partly skipped.
         report: counts the parts that are skipped.

@@ -1,6 +1,7 @@
 """The read options and result type shared by all file formats."""
 
 import math
+from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, field, fields, replace
 from typing import Final
 
@@ -10,7 +11,9 @@ from heimdall.errors.option import Option
 from heimdall.inputs.job.capture import Capture, normalise_receivers_and_time
 from heimdall.inputs.job.iq import normal_datatype
 from heimdall.inputs.receivers.assumptions import Assumptions
+from heimdall.inputs.receivers.table import ReceiverTable
 from heimdall.inputs.text.instants import read_instant
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.text import abridged
@@ -141,6 +144,8 @@ class ReadOptions:
         band_hz: the signal's band edges as radio frequencies. If that band lies outside the recording, the edges are
             taken as offsets from the centre frequency.
         time_sigma_ns: the clock standard deviation to assume for receivers that do not specify one.
+        in_order: whether files whose names match no receiver are in the order of the table's rows. Three such files
+            are refused without it, because three receivers cannot reveal a wrong order.
     """
 
     sample_rate: float | None = None
@@ -158,9 +163,22 @@ class ReadOptions:
     transmitter: Transmitter | None = None
     band_hz: tuple[float, float] | None = None
     time_sigma_ns: float | None = None
+    in_order: bool = False
 
     def __post_init__(self) -> None:
         normalise_receivers_and_time(self)
+
+    def require_known_order(self, names: Sequence[str]) -> None:
+        """Raise CaptureError if these recordings are to be matched to the receivers by an order that nothing checks."""
+        if len(names) == FEWEST_RECEIVERS and isinstance(self.receivers, ReceiverTable) and not self.in_order:
+            raise CaptureError(
+                Message(
+                    f"{', '.join(names)}: the names do not match the receivers of the table "
+                    f"({', '.join(receiver.id for receiver in self.receivers)}), and three receivers cannot reveal a "
+                    "wrong order. Put a receiver's id into each name. If they are in the table's order, give ",
+                    option.IN_ORDER,
+                )
+            )
 
     def beyond_annotations(self) -> ReadOptions:
         """Return these options for reading all signals of a recording, and not only the annotated one."""

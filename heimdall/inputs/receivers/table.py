@@ -67,6 +67,12 @@ _OF_PROPERTIES: Final = frozenset({"altitude_m", "height_m", *_STATED, *CLOCK_CO
 _NEEDED: Final = ("name", "latitude", "longitude")
 
 
+class ReceiverTable(tuple[Receiver, ...]):
+    """The rows of a receiver table. Unlike that of a list, their order was not chosen for any files."""
+
+    __slots__ = ()
+
+
 def read_receivers(path: str | Path) -> tuple[Receiver, ...]:
     """Read receivers from GeoJSON or a CSV table.
 
@@ -85,7 +91,7 @@ def read_receivers(path: str | Path) -> tuple[Receiver, ...]:
         receivers = _of_table(_with_unique_serials(list(read_table(text, where, RECEIVER_COLUMNS, _NEEDED))), where)
     if not receivers:
         raise CaptureError(f"{where}: it contains no receivers")
-    return receivers
+    return ReceiverTable(receivers)
 
 
 def read_clocks(path: Path) -> dict[str, Clock]:

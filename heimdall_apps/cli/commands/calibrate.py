@@ -1,6 +1,7 @@
 """`heimdall calibrate FILE…`: estimate the receivers' clock errors from a transmitter at a known position."""
 
 import logging
+import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -16,11 +17,10 @@ from rich.table import Table
 
 from heimdall.errors import CaptureError
 from heimdall.errors.message import Message, for_command
-from heimdall.inference.quality.altitudes import Place, missing_altitudes
 from heimdall.infra.whole_files import write_whole
 from heimdall.inputs.calibration.fit import MAX_DRIFT_PPM, WANDER_PPB, fit_clocks, usual_sigma_ns
 from heimdall.inputs.calibration.misfit import FittedClock, doubts, misplaced, refuse_uneven
-from heimdall.inputs.calibration.position import height_assumed, out_of_reach, position_rounded
+from heimdall.inputs.calibration.position import apparent_step_m, biases, out_of_reach, typed_step_m
 from heimdall.inputs.calibration.references import Reference, from_arrivals, from_capture
 from heimdall.inputs.calibration.wander import MOST_WANDER_PPB
 from heimdall.inputs.files.combine import is_one_scene
@@ -40,7 +40,7 @@ from heimdall.inputs.receivers.replacing import loss_by_replacing
 from heimdall.inputs.receivers.table import receivers_table
 from heimdall.inputs.text.quantities import parse_place
 from heimdall.inputs.timestamps.stream import open_arrivals
-from heimdall.numerics.geo.paths import clock_sigma_m
+from heimdall.numerics.geo.paths import METRES_PER_NS, clock_sigma_m
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrivals
 from heimdall.wire.text import printable
@@ -67,8 +67,8 @@ At = Annotated[
     str | None,
     option(
         "--at LAT,LON[,ALT]",
-        "Position of the reference transmitter, in degrees and metres above the ellipsoid. Not needed if the "
-        "--arrivals table has positions.",
+        "Position of the reference transmitter, in degrees and metres above the ellipsoid. Its last digit counts "
+        "as its accuracy. Not needed if the --arrivals table has positions.",
     ),
 ]
 Parts = Annotated[
@@ -130,8 +130,8 @@ class _References(NamedTuple):
     epilog=(
         "Exit codes: 0 written; 2 wrong input, no calibration is possible, it is probably wrong, or an unusable "
         "recording was skipped. With 2, an existing table is kept, unless all files were readable and all receivers "
-        "were calibrated. Example: heimdall calibrate --at 45.04,7.74,715 "
-        "--part 0:0.4 --part 1.2:1.6 --receivers receivers.csv --out clocks.csv a.wav b.wav c.wav"
+        "were calibrated. Example: heimdall calibrate --at 45.04012,7.74388,715 "
+        "--part 0:0.4 --part 1.2:1.6 --receivers receivers.csv --out clocks.csv --in-order a.wav b.wav c.wav"
     ),
 )
 @grouped
@@ -168,7 +168,8 @@ def calibrate(  # noqa: PLR0913 - a command's options
         unstated = replace(described, time_sigma=None, height=None, height_sigma=None)
         reading = unstated.reading()
         # The table of an earlier calibration may be given for its positions.
-        reading = replace(reading, receivers=tuple(listed(receiver, clock=None) for receiver in reading.receivers))
+        uncalibrated = type(reading.receivers)(listed(receiver, clock=None) for receiver in reading.receivers)
+        reading = replace(reading, receivers=uncalibrated)
         place = None if at is None else parse_place(at, "--at", frame_of(reading.receivers))
         if files:
             with naming_all_missing(files, reading, needs_sigma=False):
@@ -178,7 +179,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
         _check_reach(heard, force=force)
         stated_ns, usual_ns = described.time_sigma_ns(), usual_sigma_ns(heard.receivers)
         sigma_ns = usual_ns if stated_ns is None else stated_ns
-        _warn_of_assumptions(heard, clock_sigma_m(heard.receivers, sigma_ns))
+        bias_ns = _bias_ns(heard, (at, place) if at and place else None, clock_sigma_m(heard.receivers, sigma_ns))
         on_gnss = {receiver.id for receiver in heard.receivers if gnss or receiver.time_sigma_ns is not None}
         fitted = fit_clocks(
             heard.references,
@@ -189,6 +190,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
             wander_ppb=wander,
             gnss=on_gnss,
             long_delays=gnss,
+            bias_ns=bias_ns,
         )
         if files:
             refuse_uneven(fitted)
@@ -226,16 +228,23 @@ def _check_reach(heard: _References, *, force: bool) -> None:
         _object(objection, force=force)
 
 
-def _warn_of_assumptions(heard: _References, sigma_m: float) -> None:
+def _bias_ns(heard: _References, at: tuple[str, Point] | None, sigma_m: float) -> float:
+    """Warn of what is assumed about the positions, and return the sigma that the clocks need for it.
+
+    Args:
+        at: the text and the value of `--at`.
+    """
     for _, doubt in Assumptions(heard.overridden_m).about_positions(sigma_m):
         _warn(doubt)
-    reference = Place(heard.place.latitude, heard.place.longitude, heard.place.altitude_m)
-    if heard.place.is_3d and (assumed := missing_altitudes(heard.receivers, reference, sigma_m)):
-        _warn(assumed)
-    for assumed in filter(
-        None, [height_assumed(heard.place, heard.receivers, sigma_m), position_rounded(heard.place, sigma_m)]
-    ):
-        _warn(assumed)
+    places = {reference.place.coordinates[:2] for reference in heard.references if reference.place}
+    if at and at[1].coordinates[:2] in places:
+        step_m = typed_step_m(*at)
+    else:  # The rounding of many positions shows as scatter.
+        step_m = apparent_step_m(heard.place) if len(places) == 1 else 0.0
+    found = biases(heard.place, step_m, heard.receivers, sigma_m)
+    for warning in filter(None, (bias.warning for bias in found)):
+        _warn(warning)
+    return math.hypot(*(bias.sigma_m for bias in found)) / METRES_PER_NS
 
 
 def _may_lose_a_clock(heard: _References, fitted: Mapping[str, FittedClock], report: InputReport) -> bool:

@@ -152,7 +152,7 @@ def locate(  # noqa: PLR0913 - a command's options
 
     To try it without any server, give each receiver's file and a table of their positions:
 
-    heimdall locate --local --receivers receivers.csv --map fix.html a.wav b.wav c.wav
+    heimdall locate --local --receivers receivers.csv --map fix.html --in-order a.wav b.wav c.wav
 
     Without --local, the job is sent to workers through RabbitMQ. For timestamps instead of IQ, see --arrivals.
     """

@@ -188,7 +188,9 @@ def _guide(installation: Installation, folder: Path, model: Path | ForeignRegist
         life_s=Settings().result_ttl_s,
         folder=folder,
         heimdall="heimdall" if shutil.which("heimdall") else shlex.quote(sys.argv[0]),
-        recordings="--receivers receivers.csv A.wav B.wav C.wav" if model in (None, BUILTIN) else "RECORDING",
+        recordings="--receivers receivers.csv --in-order A.wav B.wav C.wav"
+        if model in (None, BUILTIN)
+        else "RECORDING",
         keeps="nothing else is kept" if temporary else f"{kept}, kept for the next run",
         exports="\n".join(_export(name, value) for name, value in installation.variables.items()),
         **{name: service.http_url for name, service in installation.services.items()},

@@ -22,7 +22,7 @@ class Rule(NamedTuple):
 
 _OF_RECORDINGS: Final = (
     "--rate --datatype --channels --bits --verify --resample --ci16 "
-    "--time --band --capture --each-capture --start --duration --samples --part"
+    "--time --band --capture --each-capture --start --duration --samples --part --in-order"
 )
 RULES: Final = (
     Rule(
@@ -55,6 +55,12 @@ RULES: Final = (
     ),
     Rule(
         "locate", "--journal", "the journal records which files of a watched folder have been located", needs="--watch"
+    ),
+    Rule(
+        "locate publish",
+        "--in-order",
+        "watched folders deliver their files in no order, so these must have their receivers' names",
+        not_with="--watch",
     ),
     Rule("locate", "--duration", "choose one", not_with="--samples"),
     Rule(

@@ -40,6 +40,13 @@ class FileOptions:
             "Receiver table: a CSV file with the columns name, latitude and longitude, or a GeoJSON file.",
         ),
     ] = None
+    in_order: Annotated[
+        bool,
+        _receivers(
+            "--in-order",
+            "Files whose names match no receiver are in the order of the table's rows. Three such files need this.",
+        ),
+    ] = False
     time_sigma: Annotated[
         str | None,
         _receivers(
@@ -113,6 +120,7 @@ class FileOptions:
             transmitter=self.transmitter(),
             band_hz=None if self._band_is_relative() else self._band_hz(),
             time_sigma_ns=self.time_sigma_ns(),
+            in_order=self.in_order,
         )
 
     def given_receivers(self) -> tuple[Receiver, ...]:

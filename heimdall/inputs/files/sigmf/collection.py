@@ -45,12 +45,14 @@ def open_collection(path: Path, options: ReadOptions) -> list[Aligned]:
         placed = [_with_own_receiver(captures) for captures in opened]
         return align(path.stem, path.stem, files, placed, notes)
     receivers, note = _given_receivers(path, [captures[0].title for captures in opened], options.receivers)
+    if is_by_order := not isinstance(note, Routine):
+        options.require_known_order([captures[0].title for captures in opened])
     placed = [
         [replace(capture, receivers=(receiver,)) for capture in captures]
         for captures, receiver in zip(opened, receivers, strict=True)
     ]
     spans = align(path.stem, path.stem, files, placed, [*notes, note])
-    return [replace(span, is_by_order=not isinstance(note, Routine)) for span in spans]
+    return [replace(span, is_by_order=is_by_order) for span in spans]
 
 
 def stream_path(collection: Path, stream: Stream) -> Path:

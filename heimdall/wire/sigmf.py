@@ -19,7 +19,7 @@ from pydantic import (
     model_validator,
 )
 
-from heimdall.wire.geo import Receiver, Receivers
+from heimdall.wire.geo import Receiver, ReceiverId, Receivers
 from heimdall.wire.time import DateTime, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 
@@ -95,6 +95,8 @@ class Datatype:
 
 EXTENSION_NAME: Final = "heimdall"
 EXTENSION_VERSION: Final = "1.0.0"
+CLOCKS: Final = "heimdall:clocks"
+"""The global field that holds a `Clock` for some receivers, by their ids."""
 MAX_CHANNELS: Final = 64
 MAX_SAMPLES_PER_JOB: Final = 100
 
@@ -111,6 +113,19 @@ class SampleRange(BaseModel):
 
     sample_start: int = Field(ge=0, description="Index of the window's first IQ sample in each channel.")
     sample_count: int = Field(ge=1, description="Number of the window's IQ samples in each channel.")
+
+
+class Clock(BaseModel):
+    """What limits the timing of a receiver that has no GNSS time. If that can move a fix, its ellipse is widened."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    last_timestamp: DateTime | None = Field(
+        None, description="When the clock was last read. Later times are counted in samples, whose rate may be off."
+    )
+    step_ns: float | None = Field(
+        None, gt=0, le=1e12, description="The step to which that time may be rounded, in nanoseconds."
+    )
 
 
 class Extension(BaseModel):
@@ -137,6 +152,7 @@ class SigmfGlobal(BaseModel):
     receivers: list[Receiver] | None = Field(None, alias="heimdall:receivers", max_length=MAX_CHANNELS)
     samples: Annotated[list[SampleRange], Field(min_length=1)] | None = Field(None, alias="heimdall:samples")
     transmitter: Transmitter | None = Field(None, alias="heimdall:transmitter")
+    clocks: dict[ReceiverId, Clock] | None = Field(None, alias=CLOCKS, max_length=MAX_CHANNELS)
 
     @model_validator(mode="after")
     def _is_transport_form(self) -> Self:
@@ -150,7 +166,7 @@ class SigmfGlobal(BaseModel):
     @model_validator(mode="after")
     def _extensions_known(self) -> Self:
         declared = {extension.name for extension in self.extensions}
-        uses = self.receivers is not None or self.samples is not None or self.transmitter is not None
+        uses = any(field is not None for field in (self.receivers, self.samples, self.transmitter, self.clocks))
         if uses and EXTENSION_NAME not in declared:
             raise ValueError(
                 'the metadata uses heimdall:* fields without declaring the extension: add core:extensions = [{"name": '

@@ -27,6 +27,7 @@ class WarningCode(StrEnum):
     GROUND_WAVE_ASSUMED = auto()
     ALTITUDES_ASSUMED = auto()
     HEIGHT_BELOW_RECEIVERS = auto()
+    HEIGHT_UNKNOWN = auto()
     POSITION_ROUNDED = auto()
     OUTSIDE_WITHIN = auto()
     WITHIN_IGNORED = auto()
@@ -85,6 +86,9 @@ class WarningRow:
 Warnings = dict[WarningCode, str]
 """The warnings of one fix, each with its text."""
 
+WIDENED: Final = ". The ellipse is widened for that"
+"""The end of a warning whose doubt has widened the ellipse."""
+
 WARNING_TABLE: Final[Mapping[WarningCode, WarningRow]] = {
     WarningCode.INCONSISTENT: WarningRow(
         "inconsistent",
@@ -101,7 +105,7 @@ WARNING_TABLE: Final[Mapping[WarningCode, WarningRow]] = {
     WarningCode.UNFAMILIAR: WarningRow(
         "unfamiliar",
         Handling.NOTED,
-        "The job is outside a trained model's distribution. One that is far outside is refused.",
+        "The job is outside a trained model's distribution. It is refused if it has no signal, or would mislead.",
     ),
     WarningCode.SECOND_POSITION: WarningRow(
         "poor_geometry",
@@ -131,6 +135,11 @@ WARNING_TABLE: Final[Mapping[WarningCode, WarningRow]] = {
     ),
     WarningCode.HEIGHT_BELOW_RECEIVERS: WarningRow(
         None, Handling.COVERED, "The stated height seems to be measured from the ground, not from the ellipsoid."
+    ),
+    WarningCode.HEIGHT_UNKNOWN: WarningRow(
+        None,
+        Handling.COVERED,
+        "No height is stated, but the frequency is aeronautical, or a height fits clearly better.",
     ),
     WarningCode.POSITION_ROUNDED: WarningRow(
         None, Handling.COVERED, "The receivers' coordinates look rounded, and too few receivers agree to refute that."
@@ -201,11 +210,9 @@ WARNING_TABLE: Final[Mapping[WarningCode, WarningRow]] = {
     WarningCode.PAIRS_DISAGREE: WarningRow(
         "inconsistent", Handling.COVERED, "A table's time differences do not add up.", by_client=True
     ),
-    WarningCode.START_ROUNDED: WarningRow(
-        None, Handling.COVERED, "The recordings' start times look rounded.", by_client=True
-    ),
+    WarningCode.START_ROUNDED: WarningRow(None, Handling.COVERED, "The recordings' start times look rounded."),
     WarningCode.CLOCK_DRIFT: WarningRow(
-        None, Handling.COVERED, "The sample clocks can have drifted apart since their timestamps.", by_client=True
+        None, Handling.COVERED, "The sample clocks can have drifted apart since their timestamps."
     ),
     WarningCode.POSITION_OVERRIDDEN: WarningRow(
         None,

@@ -29,7 +29,7 @@ from heimdall.inputs.job.iq import sample_bytes
 from heimdall.inputs.job.omissions import InputReport
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.datatypes import full_scale_fraction
-from heimdall.wire.sigmf import Datatype
+from heimdall.wire.sigmf import CLOCKS, Datatype
 from heimdall.wire.time import NANOSECONDS
 
 logger = logging.getLogger(__name__)
@@ -221,7 +221,8 @@ class EmissionJobs:
             else receiver
             for receiver, skipped in zip(capture.receivers, self._skipped, strict=True)
         ]
-        return replace(capture.part(start, stop), samples=iq, channels=None, receivers=receivers, description={})
+        clocks = {name: value for name, value in capture.description.items() if name == CLOCKS}
+        return replace(capture.part(start, stop), samples=iq, channels=None, receivers=receivers, description=clocks)
 
     def _next_id(self, capture: Capture) -> str:
         """Return a deterministic id for the next job.

@@ -7,15 +7,13 @@ from typing import Any, Final, NamedTuple, cast
 from pydantic import BaseModel
 
 from heimdall.client.steps.assumptions import weigh_assumptions
-from heimdall.client.steps.widen import Scaling, own_covariance_m2, scale_variances
+from heimdall.client.steps.widen import Scaling, scale_variances
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.inference.fields.json_fields import Members, attach_warnings, encode_members, parse_members
 from heimdall.inference.fields.local_positions import add_local_positions
 from heimdall.inference.parsing.dates import date_of
 from heimdall.inputs.job.omissions import InputReport
 from heimdall.inputs.job.transmission import Transmission, frame_of_job
-from heimdall.numerics.geo.ellipse import principal_axes
-from heimdall.numerics.geo.sites import separations_m
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
@@ -31,6 +29,8 @@ _ABOUT_THE_INPUT: Final = frozenset(
         WarningCode.ALTITUDES_ASSUMED,
         WarningCode.HEIGHT_BELOW_RECEIVERS,
         WarningCode.POSITION_ROUNDED,
+        WarningCode.START_ROUNDED,
+        WarningCode.CLOCK_DRIFT,
         *(code for code, row in WARNING_TABLE.items() if row.by_client and not row.flag),
     }
 )
@@ -147,15 +147,10 @@ class CompletedTransmission:
             if "position" in fix and frame:
                 add_local_positions(fix, frame)
             if "position" in fix and transmission.assumed:
-                found = weigh_assumptions(
-                    fix, transmission.assumed, transmission.start_s, members["center_frequency_hz"]
-                )
-                attach_warnings(fix, found.warnings)
-                scale_variances([Scaling(fix, members, found.variance_factor)])
+                attach_warnings(fix, weigh_assumptions(fix, transmission.assumed))
         self.keep(members)
         if doubts := transmission.doubts:
-            factor = _to_cover_network(members, job) if WarningCode.STAMP_UNIT in doubts else 1.0
-            warn([Objection(self, doubts, variance_factor=factor)])
+            warn([Objection(self, doubts)])
         return self
 
     def keep(self, members: Members) -> None:
@@ -181,13 +176,6 @@ def warn(objections: Sequence[Objection]) -> None:
     scale_variances(Scaling(fix, fix, objection.variance_factor) for objection, fix in objected)
     for objection, fix in objected:
         objection.outcome.keep(fix)
-
-
-def _to_cover_network(fix: Members, job: object) -> float:
-    """Return the factor that makes a fix's sigma half the longest baseline, for timestamps that may say nothing."""
-    assert isinstance(job, Arrivals)
-    radius_m = max(separations_m(tuple(job.receivers))) / 2
-    return (radius_m / principal_axes(own_covariance_m2(fix)).sigma_major_m) ** 2
 
 
 def report_warnings(report: InputReport, outcomes: Iterable[CompletedTransmission]) -> None:

@@ -49,6 +49,12 @@ _UNSTATED_SHARE, _UNSTATED_MAX_M = 0.1, 5000.0
 The sigma is 10 % of the longest distance between receivers, and at most 5 km. The mean is one sigma above the lowest
 receiver.
 """
+_AERONAUTICAL_HZ: Final = ((108e6, 137e6), (960e6, 1164e6))
+"""The bands of aviation: voice and navigation aids, then DME, transponders and ADS-B."""
+_SMALLEST_FOR_AIRCRAFT_M: Final = 1000.0
+"""Baseline below which a network is taken to be a test on the ground, whatever its frequency."""
+_AIRCRAFT_SHARE: Final = 0.25
+"""An aircraft's unstated height and its sigma, as a share of the longest baseline. `_UNSTATED_MAX_M` caps it too."""
 _STEEP: Final = 0.05
 """Ratio of a network's height range to its longest baseline above which it is treated as three-dimensional.
 
@@ -99,6 +105,12 @@ def is_short_wave(frequency_hz: float | None) -> bool:
     return frequency_hz is not None and SHORT_WAVE_HZ[0] <= frequency_hz <= SHORT_WAVE_HZ[1]
 
 
+def is_aeronautical(frequency_hz: float | None, baseline_m: float) -> bool:
+    """Return whether a transmitter that states nothing else may well be an aircraft."""
+    is_in_band = frequency_hz is not None and any(low <= frequency_hz <= high for low, high in _AERONAUTICAL_HZ)
+    return is_in_band and baseline_m >= _SMALLEST_FOR_AIRCRAFT_M
+
+
 def may_be_sky_wave(transmitter: Transmitter | None, frequency_hz: float | None, *, is_measured: bool) -> bool:
     """Return whether a delay may include a detour by the ionosphere, which reflects all frequencies up to HF.
 
@@ -119,12 +131,14 @@ def stated_propagation(transmitter: Transmitter | None) -> Propagation | None:
 
 
 @lru_cache(maxsize=256)
-def path_prior(
+def path_prior(  # noqa: PLR0913
     receivers: tuple[Receiver, ...],
     channels: tuple[int, ...],
     frequency_hz: float | None,
     job: Transmitter | None,
     contract: Transmitter | None,
+    *,
+    may_fly: bool = True,
 ) -> PathPrior:
     """Choose the propagation mode and the height prior. The job's settings override the contract's.
 
@@ -132,6 +146,7 @@ def path_prior(
         channels: indices of the receivers in use. Negative entries are skipped.
         job: the transmitter properties that the job specifies.
         contract: the model's default transmitter properties.
+        may_fly: whether an aeronautical frequency makes an unstated height unknown.
     """
     used = [receivers[channel] for channel in channels if channel >= 0]
     baseline_m = longest_baseline_m([receiver.geolocation.coordinates[1::-1] for receiver in used])
@@ -146,14 +161,15 @@ def path_prior(
         return PathPrior("line_of_sight", transmitter.height_m, sigma_m, True, baseline_m)
     if (stated or _likely(frequency_hz, baseline_m)) == "sky":
         return PathPrior("sky", REFLECTION_M, REFLECTION_SIGMA_M, bool(stated), baseline_m)
-    if stated != "ground" and (heights_m := _steep_heights_m(used, baseline_m)):
+    is_aircraft = may_fly and not stated and is_aeronautical(frequency_hz, baseline_m)
+    if stated != "ground" and not is_aircraft and (heights_m := _steep_heights_m(used, baseline_m)):
         low_m, high_m = heights_m
         # Outdoors, a job that states line of sight means something that flies above the receivers.
         if not stated or high_m - low_m <= _CEILING_M[1]:
             return PathPrior("line_of_sight", (low_m + high_m) / 2, (high_m - low_m) / 2, bool(stated), baseline_m)
-    if stated == "line_of_sight":
-        sigma_m = min(_UNSTATED_SHARE * baseline_m, _UNSTATED_MAX_M)
-        return PathPrior(stated, _lowest_m(used) + sigma_m, sigma_m, True, baseline_m)
+    if stated == "line_of_sight" or is_aircraft:
+        sigma_m = min((_AIRCRAFT_SHARE if is_aircraft else _UNSTATED_SHARE) * baseline_m, _UNSTATED_MAX_M)
+        return PathPrior("line_of_sight", _lowest_m(used) + sigma_m, sigma_m, bool(stated), baseline_m)
     return PathPrior("ground", _lowest_m(used), 0.0, bool(stated), baseline_m)
 
 

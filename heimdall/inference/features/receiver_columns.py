@@ -131,7 +131,9 @@ class ReceiverColumns:
         common = {"center_frequency": job.center_frequency_hz or 0.0}
         if self._needs_path:
             stated = (job.transmitter, self._contract.transmitter)
-            common |= path_prior(job.receivers, item.rows.channels, job.center_frequency_hz, *stated).columns
+            common |= path_prior(
+                job.receivers, item.rows.channels, job.center_frequency_hz, *stated, may_fly=job.may_fly
+            ).columns
         return common
 
     def _relative(

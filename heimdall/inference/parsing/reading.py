@@ -98,6 +98,7 @@ def read_sigmf(header: str | bytes | None, body: bytes) -> JobDataset:
         capture_time=capture_time,
         receivers=info.named,
         transmitter=metadata.transmitter,
+        clocks=info.clocks,
     )
 
 

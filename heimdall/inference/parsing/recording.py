@@ -1,5 +1,6 @@
 """A job's recording, and the captures decoded from it."""
 
+from collections.abc import Mapping
 from typing import Final, Literal, NamedTuple
 
 import numpy as np
@@ -12,7 +13,7 @@ from heimdall.numerics.signal.datatypes import checked, decode, decode_into
 from heimdall.numerics.signal.misread import why_misread
 from heimdall.numerics.signal.streamed import HELD_SAMPLES, StreamedSamples
 from heimdall.wire.geo import Receiver
-from heimdall.wire.sigmf import Datatype
+from heimdall.wire.sigmf import Clock, Datatype
 from heimdall.wire.transmitter import Transmitter, Within
 
 CLIPPED_FRACTION: Final = 0.01
@@ -55,6 +56,7 @@ class IqCapture(NamedTuple):
         windows: the number of windows in the job, which share the signal search's compute budget.
         within: the area in which the job expects the transmitter.
         non_finite: each channel that had NaN or infinity, and its first such sample. Its samples are now zero.
+        may_fly: whether a height is guessed from the frequency. A golden vector must not depend on such a guess.
     """
 
     samples: NDArray[np.complex64]
@@ -69,6 +71,7 @@ class IqCapture(NamedTuple):
     windows: int = 1
     within: Within | None = None
     non_finite: tuple[tuple[int, str], ...] = ()
+    may_fly: bool = True
 
 
 class JobDataset(NamedTuple):
@@ -82,6 +85,7 @@ class JobDataset(NamedTuple):
         arrivals: the times of arrival, if the job has no IQ. The body is then its JSON, with one empty range.
         within: the area in which the job expects the transmitter.
         absent: the (id, reason) of each receiver that the job names, but that has no channel in the dataset.
+        clocks: what limits the timing of some receivers, by their ids. The model does not see it.
     """
 
     datatype: Datatype | None
@@ -99,6 +103,7 @@ class JobDataset(NamedTuple):
     arrivals: StatedArrivals | None = None
     within: Within | None = None
     absent: tuple[tuple[str, str], ...] = ()
+    clocks: Mapping[str, Clock] | None = None
 
     @property
     def is_streamed(self) -> bool:
@@ -162,7 +167,7 @@ def require_declared_datatype(recording: JobDataset, index: int) -> None:
     """Raise `MalformedIq` if a window's bytes evidently have another datatype or byte order than the job declares."""
     if not isinstance(recording.body, bytes) or recording.datatype is None:  # A file is tested when it is opened.
         return
-    if cause := why_misread(_window(recording, recording.datatype, index), recording.datatype):
+    if cause := why_misread(_window(recording, recording.datatype, index), recording.datatype, recording.channels):
         raise MalformedIq(cause)
 
 

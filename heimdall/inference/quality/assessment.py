@@ -12,11 +12,14 @@ from heimdall.inference.fields.local_positions import SECOND_POSITION
 from heimdall.inference.model.model import Model
 from heimdall.inference.model.outputs import Estimate
 from heimdall.inference.parsing.recording import JobDataset
+from heimdall.inference.quality.clock_doubts import clock_doubts
 from heimdall.inference.quality.clock_warnings import impossible_delays
 from heimdall.inference.quality.contract_limits import run_checks, wrong_frequency
 from heimdall.inference.quality.evidence import Evidence, Row
+from heimdall.inference.quality.flight import flight_warnings
 from heimdall.inference.quality.hypotheses import Doubt, doubt_about
 from heimdall.inference.quality.path_warnings import altitude_warnings, ignored_height, path_warnings
+from heimdall.inference.quality.reach import is_out_of_reach
 from heimdall.inference.quality.receiver_report import measured_members, why_left_out
 from heimdall.inference.quality.refusals import require_meaningful_arrivals, require_usable_statement
 from heimdall.inference.quality.rounded_sites import rounding_warnings
@@ -46,7 +49,7 @@ class Assessment:
 def assess(  # noqa: PLR0913, PLR0917
     model: Model,
     job: JobDataset,
-    length: int,
+    index: int,
     rows: ReceiverRows,
     row: Row,
     fix: Estimate,
@@ -55,7 +58,7 @@ def assess(  # noqa: PLR0913, PLR0917
     """Assess the quality of a fix. The IQ is not read, because the model output may come from the cache.
 
     Args:
-        length: the item's number of IQ samples per receiver.
+        index: the item's index in its job.
         rows: the receivers' rows in the model's tensors.
         fix: position and covariance read from `row`.
         confidences: levels of the ellipses that the job asks for.
@@ -63,6 +66,7 @@ def assess(  # noqa: PLR0913, PLR0917
     Raises:
         JobError: the position would mean nothing.
     """
+    start, length = job.ranges[index]
     found = Assessment(fix, dict(model.plan.length_warnings(length)))
     if job.transmitter:
         require_usable_statement(model, job)
@@ -77,7 +81,7 @@ def assess(  # noqa: PLR0913, PLR0917
     if measured := Measurements.unpack(row, rows.occupied[0]):
         evidence = Evidence(model, job, rows, row, measured)
         if model.plan.uses_arrivals:
-            _assess_arrivals(found, evidence, circle, confidences)
+            _assess_arrivals(found, evidence, start, circle, confidences)
         else:
             found.warnings = _failed_checks(found, evidence) | found.warnings
     if (range_hz := model.contract.frequency_range_hz) and (text := wrong_frequency(range_hz, job.center_frequency_hz)):
@@ -86,7 +90,7 @@ def assess(  # noqa: PLR0913, PLR0917
 
 
 def _assess_arrivals(
-    found: Assessment, evidence: Evidence, circle: Circle | None, confidences: Sequence[float]
+    found: Assessment, evidence: Evidence, start: int, circle: Circle | None, confidences: Sequence[float]
 ) -> None:
     require_meaningful_arrivals(evidence)
     found.estimate, second = fix, _ = evidence.positions(found.estimate)
@@ -97,19 +101,23 @@ def _assess_arrivals(
         if evidence.used == evidence.measured.heard:
             raise ReceiverMismatch(f"no position allows these times of arrival: {cause}")
         failed[WarningCode.CLOCK_OFFSET] = cause
+    if clocks := clock_doubts(evidence, fix, start, is_inconsistent=is_inconsistent):
+        found.estimate, second = fix, _ = clocks.covered(fix), second and clocks.covered(second)
     if circle:
         warnings.update(circle.warnings(fix))
-    if second and not (circle and circle.beyond_m(fix) <= 0 < circle.beyond_m(second)):
+    is_outside_circle = second and circle and circle.beyond_m(fix) <= 0 < circle.beyond_m(second)
+    if second and not is_outside_circle and not is_out_of_reach(second, evidence, fix):
         found.second, found.members["second_position"] = second, second_members(second, confidences)
         warnings[WarningCode.SECOND_POSITION] = SECOND_POSITION.format("{:.4f}, {:.4f}".format(*second))
     if not all(evidence.used) and (left_out := "; ".join(why_left_out(evidence))):
         _add(warnings, WarningCode.RECEIVER_LEFT_OUT, left_out)
     warnings.update(signal_warnings(evidence))
     warnings.update(altitude_warnings(evidence, fix, is_inconsistent=is_inconsistent))
+    warnings.update(flight_warnings(evidence, fix, is_inconsistent=is_inconsistent))
     warnings.update(path_warnings(evidence, fix))
     warnings.update(rounding_warnings(evidence, is_inconsistent=is_inconsistent))
-    found.warnings = failed | warnings
-    found.doubt = doubt_about(evidence, fix, found.second, circle, found.warnings)
+    found.warnings = failed | (clocks.warnings if clocks else {}) | warnings
+    found.doubt = doubt_about(evidence, fix, found.second, circle, found.warnings, clocks.sigma_m if clocks else 0.0)
 
 
 def _failed_checks(found: Assessment, evidence: Evidence) -> Warnings:

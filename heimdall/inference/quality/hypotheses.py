@@ -15,10 +15,13 @@ from heimdall.inference.features.propagation import (
     SHORT_WAVE_HZ,
     PathPrior,
     has_altitude,
+    is_aeronautical,
 )
 from heimdall.inference.model.outputs import Estimate
 from heimdall.inference.quality.altitudes import HIGH_GROUND_M
 from heimdall.inference.quality.evidence import Evidence
+from heimdall.inference.quality.flight import flight_m
+from heimdall.inference.quality.reach import REACH_RADII, ROOM_M, reach_m
 from heimdall.inference.quality.within import Circle
 from heimdall.numerics.geo.covering import FAULT_COST, Bound, Candidate
 from heimdall.numerics.geo.paths import METRES_PER_NS, radio_horizon_m
@@ -34,20 +37,22 @@ _DISTRUSTING: Final = frozenset(
     {WarningCode.INCONSISTENT, WarningCode.TWO_TRANSMITTERS, WarningCode.FADING_OR_TWO_TRANSMITTERS}
 )
 """The warnings that put any arrival, and all sigmas, in doubt."""
-_ROOM_M: Final = 50.0
-"""Size up to which a network may be indoors. Its receivers may then be on the ceiling, and hear nothing far away."""
 _BELOW_CEILING_M: Final = (2.0, 1.0)
 """The mean and the sigma of a transmitter's depth below a ceiling."""
-_REACH_RADII, _FARTHEST_GROUND_WAVE_M = 50.0, 500e3
-"""How far from a network its transmitter is sought. No small network hears one beyond an airliner's horizon."""
 _RUNG: Final = 1.3
 """Ratio of the successive ranges that are tried on the fix's bearing. An ellipse between them is at most 30 % short."""
 _FARTHER_COST: Final = 2.0
-"""Cost of another range on the same bearing. It turns the 95 % limit for two dimensions into that for one."""
+"""Cost of any other range on the same bearing. It turns the 95 % limit for two dimensions into that for one."""
+_SPREAD_DISTANCES: Final = 2.0
+"""Sigma of an open range, in distances of the fix. Its 95 % ellipse then ends about where `_farther` does."""
 _MOST_DISTANCE_COST: Final = 4.0
 """Largest cost of a second position for being farther away. It stays below the 95 % limit, since the position fits."""
-_FLIGHT_RADII, _USUAL_FLIGHT_M = 0.3, 6000.0
-"""Mean and sigma of an unstated height in the air: a share of the network's radius, and at most half an airliner's."""
+_CRUISE_M: Final = (10e3, 2e3)
+"""The mean and the sigma of an airliner's height."""
+_OTHER_HEIGHT_COST: Final = 2.0
+"""Cost of a height far from the fix's, if the height is unknown. Landed and cruising aircraft are both common."""
+_FOUND_HEIGHT_COST: Final = 6.0
+"""Cost of a height that fits clearly better. The least such gain leaves it well inside the 95 % limit."""
 _REMOTE: Final = 5.0
 """Distance, in sizes of the network, from which a receiver that the model has left out cannot be the right one."""
 _MOST_SUSPECTS: Final = 7
@@ -74,10 +79,19 @@ class Doubt(NamedTuple):
     trusts_sigmas: bool = True
 
 
-def doubt_about(
-    evidence: Evidence, fix: Estimate, second: Estimate | None, circle: Circle | None, warnings: Warnings
+def doubt_about(  # noqa: PLR0913, PLR0917
+    evidence: Evidence,
+    fix: Estimate,
+    second: Estimate | None,
+    circle: Circle | None,
+    warnings: Warnings,
+    clock_m: float,
 ) -> Doubt | None:
-    """Return the hypotheses that the warnings suggest, or None for a fix that nothing puts in doubt."""
+    """Return the hypotheses that the warnings suggest, or None for a fix that nothing puts in doubt.
+
+    Args:
+        clock_m: the standard deviation that doubts about the clocks add to each range.
+    """
     if _COVERED.isdisjoint(warnings) and not may_hang(evidence.prior):
         return None
     other = second and Candidate(_offset_m(fix, second), second.covariance_m2)
@@ -88,22 +102,26 @@ def doubt_about(
         return other and Doubt(None, other, bounds)
     weighed = _weighed(evidence)
     ranges, height_m = _ranges(evidence, weighed, fix, warnings)
-    reach_m = MAX_PRIOR_M if WarningCode.GROUND_WAVE_ASSUMED in warnings else _reach_m(ranges.radius_m)
+    if clock_m:
+        ranges = ranges._replace(sigmas_m=np.hypot(ranges.sigmas_m, clock_m))
+    may_be_sky = WarningCode.GROUND_WAVE_ASSUMED in warnings
+    farthest_m = MAX_PRIOR_M if may_be_sky else max(reach_m(evidence, fix, ranges.radius_m), _LEAST_SIGMA_M)
     trusts_sigmas = _DISTRUSTING.isdisjoint(warnings) and evidence.used == evidence.measured.heard
     own = Hypothesis((evidence.prior.height_m - height_m, evidence.prior.height_sigma_m))
     plain = [own, _at_second(own, ranges, other.position_m)] if other else [own]
     hypotheses = [*plain, *_other_heights(evidence, ranges, height_m, warnings)]
     if other or WarningCode.POOR_GEOMETRY in warnings:
-        hypotheses += [farther for each in plain for farther in _farther(each, ranges, reach_m)]
+        hypotheses += [farther for each in plain for farther in _farther(each, ranges, farthest_m)]
     if not trusts_sigmas:
         hypotheses += _faults(list(compress(evidence.used, weighed)), own, ranges)
     horizon = _horizon(evidence, tuple(compress(evidence.receivers, weighed)), ranges)
-    return Doubt(Problem(ranges, hypotheses, reach_m), other, [*bounds, *horizon], trusts_sigmas)
+    spread_m = farthest_m if may_be_sky else min(_spread_m(ranges), farthest_m)
+    return Doubt(Problem(ranges, hypotheses, farthest_m, spread_m), other, [*bounds, *horizon], trusts_sigmas)
 
 
 def may_hang(prior: PathPrior) -> bool:
     """Return whether the receivers may be on a ceiling, although the transmitter was taken to be level with them."""
-    return prior.baseline_m < _ROOM_M and prior.propagation == "ground" and not prior.stated
+    return prior.baseline_m < ROOM_M and prior.propagation == "ground" and not prior.stated
 
 
 def _weighed(evidence: Evidence) -> list[bool]:
@@ -138,25 +156,30 @@ def _offset_m(fix: Estimate, other: Estimate | Circle) -> Pair:
     return float(east_m), float(north_m)
 
 
-def _reach_m(radius_m: float) -> float:
-    outdoors_m = 0.0 if 2 * radius_m < _ROOM_M else min(_REACH_RADII * radius_m, _FARTHEST_GROUND_WAVE_M)
-    return min(max(PRIOR_RADII * radius_m, outdoors_m, _LEAST_SIGMA_M), MAX_PRIOR_M)
+def _spread_m(ranges: Ranges) -> float:
+    """Return the sigma of a range that the arrivals leave open: that of the solver's prior, or more for a far fix."""
+    return max(PRIOR_RADII * ranges.radius_m, _SPREAD_DISTANCES * math.hypot(*ranges.centre_m), _LEAST_SIGMA_M)
 
 
 def _at_second(own: Hypothesis, ranges: Ranges, start_m: Pair) -> Hypothesis:
+    return own._replace(start_m=start_m, cost=min(_distance_cost(own.start_m, start_m, ranges), _MOST_DISTANCE_COST))
+
+
+def _distance_cost(first_m: Pair, second_m: Pair, ranges: Ranges) -> float:
     """Outside the network, a transmitter at twice the distance is taken to be half as likely."""
-    first_m, second_m = (max(math.dist(at, ranges.centre_m), ranges.radius_m) for at in (own.start_m, start_m))
-    return own._replace(start_m=start_m, cost=min(2 * math.log(max(second_m / first_m, 1.0)), _MOST_DISTANCE_COST))
+    first, second = (max(math.dist(at, ranges.centre_m), ranges.radius_m, _LEAST_SIGMA_M) for at in (first_m, second_m))
+    return 2 * math.log(max(second / first, 1.0))
 
 
-def _farther(given: Hypothesis, ranges: Ranges, reach_m: float) -> Iterator[Hypothesis]:
+def _farther(given: Hypothesis, ranges: Ranges, farthest_m: float) -> Iterator[Hypothesis]:
     """Yield a hypothesis at greater ranges. Outside the network, the error is far larger outwards than inwards."""
     east_m, north_m = ranges.centre_m.tolist()
     out_east_m, out_north_m = given.start_m[0] - east_m, given.start_m[1] - north_m
-    distance_m = max(math.hypot(out_east_m, out_north_m), ranges.radius_m / _REACH_RADII, _LEAST_SIGMA_M)
-    for rung in range(1, math.ceil(math.log(reach_m / distance_m, _RUNG))):
+    distance_m = max(math.hypot(out_east_m, out_north_m), ranges.radius_m / REACH_RADII, _LEAST_SIGMA_M)
+    for rung in range(1, math.ceil(math.log(farthest_m / distance_m, _RUNG))):
         start_m = east_m + out_east_m * _RUNG**rung, north_m + out_north_m * _RUNG**rung
-        yield Hypothesis(given.lift_m, start_m, cost=given.cost + _FARTHER_COST, is_pinned=True)
+        cost = given.cost + _FARTHER_COST + _distance_cost(given.start_m, start_m, ranges)
+        yield Hypothesis(given.lift_m, start_m, cost=cost, is_pinned=True)
 
 
 def _other_heights(evidence: Evidence, ranges: Ranges, height_m: float, warnings: Warnings) -> Iterator[Hypothesis]:
@@ -175,9 +198,21 @@ def _other_heights(evidence: Evidence, ranges: Ranges, height_m: float, warnings
         # Its paths differ in height, so scatter is no fault. Against such scatter, only a fixed height holds.
         if WarningCode.INCONSISTENT in warnings:
             yield Hypothesis((2 * REFLECTION_M, 0.0), cost=-FAULT_COST)
-    if WarningCode.INCONSISTENT in warnings and not prior.stated:
-        flight_m = min(_FLIGHT_RADII * ranges.radius_m, _USUAL_FLIGHT_M)
-        yield Hypothesis((flight_m, flight_m), cost=FAULT_COST)
+    yield from _in_flight(evidence, ranges, height_m, warnings)
+
+
+def _in_flight(evidence: Evidence, ranges: Ranges, height_m: float, warnings: Warnings) -> Iterator[Hypothesis]:
+    prior, usual_m = evidence.prior, flight_m(ranges.radius_m)
+    if WarningCode.HEIGHT_UNKNOWN not in warnings:
+        if WarningCode.INCONSISTENT in warnings and not prior.stated:
+            yield Hypothesis((usual_m, usual_m), cost=FAULT_COST)
+    elif is_aeronautical(evidence.job.center_frequency_hz, prior.baseline_m):
+        # The ranges depend on the square of the height, so the fix's own ellipse covers only heights near its own.
+        ground_m = prior.height_m - prior.height_sigma_m
+        yield Hypothesis((ground_m - height_m, 0.0), cost=_OTHER_HEIGHT_COST)
+        yield Hypothesis((_CRUISE_M[0] - height_m, _CRUISE_M[1]), cost=_OTHER_HEIGHT_COST)
+    else:
+        yield Hypothesis((usual_m, usual_m), cost=_FOUND_HEIGHT_COST)
 
 
 def _faults(used: Sequence[bool], own: Hypothesis, ranges: Ranges) -> Iterator[Hypothesis]:

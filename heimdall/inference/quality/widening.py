@@ -9,10 +9,10 @@ from heimdall.inference.fields.ellipses import candidate_members
 from heimdall.inference.model.outputs import Estimate
 from heimdall.inference.quality.assessment import Assessment
 from heimdall.inference.quality.hypotheses import Doubt
-from heimdall.numerics.geo.covering import Alternatives, Candidate, alternatives, around, covering, distinct
+from heimdall.numerics.geo.covering import Alternatives, Candidate, alternatives, around, covering, covers, distinct
 from heimdall.numerics.geo.range_fit import Fits, fit_hypotheses
 from heimdall.numerics.geo.wgs84 import destination
-from heimdall.wire.warnings import WARNING_TABLE, Handling, WarningCode, Warnings
+from heimdall.wire.warnings import WARNING_TABLE, WIDENED, Handling, WarningCode, Warnings
 
 _ON_A_CEILING: Final = (
     "the receivers state no heights, so the transmitter was taken to be level with them. They may be on a ceiling: "
@@ -52,7 +52,9 @@ def _widened(assessment: Assessment, found: Alternatives, confidence: float) -> 
     covariance_m2 = covering(fix.covariance_m2, found.points_m)
     if covariance_m2 is fix.covariance_m2:
         return fix
-    _, *others = distinct([Candidate((0.0, 0.0), fix.covariance_m2), *found.candidates])
+    # A hypothesis may have ended beyond a bound, to which only its outline was drawn in.
+    covered = (each for each in found.candidates if covers(covariance_m2, each.position_m))
+    _, *others = distinct([Candidate((0.0, 0.0), fix.covariance_m2), *covered])
     candidates = [fix, *(Estimate(*destination(*fix[:2], *at_m), own_m2, None) for at_m, own_m2 in others)]
     assessment.members["candidates"] = [candidate_members(candidate, confidence) for candidate in candidates]
     _say_why(assessment.warnings)
@@ -65,4 +67,5 @@ def _say_why(warnings: Warnings) -> None:
     if not causes:  # A ceiling is tried without a warning, because it seldom matters to a fix from many receivers.
         causes, warnings[WarningCode.ALTITUDES_ASSUMED] = [WarningCode.ALTITUDES_ASSUMED], _ON_A_CEILING
     remedy = WARNING_TABLE[causes[-1]].remedy
-    warnings[causes[-1]] += ". The ellipse is widened for that" + (f": to shrink it, {remedy}" if remedy else "")
+    text = warnings[causes[-1]].removesuffix(WIDENED)
+    warnings[causes[-1]] = text + WIDENED + (f": to shrink it, {remedy}" if remedy else "")

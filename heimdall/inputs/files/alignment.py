@@ -6,6 +6,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from pydantic import JsonValue
+
 from heimdall.errors import CaptureError, option
 from heimdall.errors.message import Message
 from heimdall.inputs.files.notes import LeftOut, Routine
@@ -27,11 +29,12 @@ from heimdall.inputs.job.iq import CF32_BYTES
 from heimdall.inputs.receivers.assumptions import Assumptions
 from heimdall.inputs.receivers.listed import clock_of
 from heimdall.inputs.text.instants import write_instant
-from heimdall.numerics.geo.rounding import rounded_starts, start_steps_ns
+from heimdall.numerics.geo.rounding import rounded_starts_ns, start_steps_ns
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.streamed import StreamedSamples
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
+from heimdall.wire.sigmf import CLOCKS, Clock
 from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.warnings import WarningCode
@@ -120,21 +123,31 @@ class Aligned:
     def assumed(self) -> Assumptions:
         """What is assumed in locating this span."""
         overridden_m: dict[str, float] = {}
-        free_running_s, rounded = {}, []
         for stream in self.streams:
             overridden_m |= stream.assumed.overridden_m
-            lead_s = (self.start_ns - start_of(stream)) / NANOSECONDS
-            if stream.time_sigma_ns is None and clock_of(stream.receivers[0]) is None:
-                free_running_s[_id(stream)] = lead_s
-                if not has_exact_time(stream):
-                    rounded.append(_id(stream))
         suspects = {WarningCode.ORDER_ASSUMED: _BY_ORDER} if self.is_by_order else {}
+        rounded = [_id(stream) for stream in self._free_running if not has_exact_time(stream)]
         # Receivers that start at one and the same whole millisecond were triggered, and not rounded.
         if rounded and len({start_of(stream) for stream in self.streams}) > 1:
             suspects[WarningCode.START_ROUNDED] = _ROUNDED.format(", ".join(rounded))
-        starts_ns = {stream.receivers[0]: start_of(stream) for stream in self.streams if _id(stream) in free_running_s}
-        steps = rounded_starts(starts_ns, self.start_steps_ns)
-        return Assumptions(overridden_m, free_running_s, suspects, steps)
+        return Assumptions(overridden_m, suspects)
+
+    @property
+    def _free_running(self) -> list[StoredCapture]:
+        """The streams whose sample rate has been neither measured nor calibrated."""
+        return [each for each in self.streams if each.time_sigma_ns is None and clock_of(each.receivers[0]) is None]
+
+    def _description(self) -> dict[str, JsonValue]:
+        """Return what the job must state of its clocks, so that every reader of its fix gets the same ellipse."""
+        starts_ns = {_id(stream): start_of(stream) for stream in self._free_running}
+        steps_ns = rounded_starts_ns(starts_ns, self.start_steps_ns)
+        clocks: dict[str, JsonValue] = {
+            name: Clock(last_timestamp=write_instant(start_ns, self.title), step_ns=steps_ns.get(name)).model_dump(
+                exclude_none=True
+            )
+            for name, start_ns in starts_ns.items()
+        }
+        return {CLOCKS: clocks} if clocks else {}
 
     def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
         """Read the same time range from every stream.
@@ -185,6 +198,7 @@ class Aligned:
             center_frequency=centre_hz,
             receivers=tuple(map(_late_by, self.receivers, late_ns, strict=True)),
             capture_time=write_instant(start_ns, self.title),
+            description=self._description(),
             transmitter=retuned(self.transmitter, shift_hz),
         )
 

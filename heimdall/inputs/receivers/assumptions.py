@@ -1,7 +1,7 @@
 """What was assumed while an input was read, kept with the input until it is known whether that matters.
 
-An assumption gives a warning only if it can move the fix beyond its ellipse, which is then widened.
-See "Assumptions" in docs/methods.md.
+An assumption gives a warning only if it can move the fix beyond its ellipse. Whatever must widen that ellipse
+goes into the job instead. See "Assumptions" in docs/methods.md.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -10,7 +10,6 @@ from typing import Final
 
 from heimdall.inputs.receivers.listed import frame_of
 from heimdall.numerics.geo.receiver_geometry import HARMFUL_SIGMAS
-from heimdall.numerics.geo.rounding import Rounded
 from heimdall.numerics.geo.wgs84 import flat_distance_m
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.warnings import WarningCode
@@ -25,19 +24,14 @@ class Assumptions:
 
     Attributes:
         overridden_m: the distance between a receiver's position in the table, which is used, and in its own data.
-        free_running_s: the time from a receiver's last timestamp to the beginning of the recording, if its sample rate
-            has been neither measured nor calibrated.
         suspects: warnings that apply only if the receivers turn out to disagree.
-        rounded_starts: the rounding of the start times, which were treated as exact.
     """
 
     overridden_m: Mapping[str, float] = field(default_factory=dict, hash=False)
-    free_running_s: Mapping[str, float] = field(default_factory=dict, hash=False)
     suspects: Mapping[WarningCode, str] = field(default_factory=dict, hash=False)
-    rounded_starts: Rounded | None = None
 
     def __bool__(self) -> bool:
-        return bool(self.overridden_m or self.free_running_s or self.suspects or self.rounded_starts)
+        return bool(self.overridden_m or self.suspects)
 
     def about_positions(self, range_sigma_m: float) -> Iterator[tuple[WarningCode, str]]:
         """Yield a (code, message) warning if the table moves a receiver by clearly more than a range's sigma."""

@@ -13,9 +13,9 @@ import numpy as np
 from heimdall.errors import CaptureError
 from heimdall.inputs.timestamps.counters import FRACTIONS_BELOW_NS, Counter, Exact
 from heimdall.inputs.timestamps.receptions import Reception
-from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.numerics.geo.paths import METRES_PER_NS, SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.numerics.geo.rounding import STEPS_PER_SIGMA
-from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, coordinates_of
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, coordinates_of, separations_m
 from heimdall.wire.job import Arrival, Arrivals
 from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.warnings import WarningCode, Warnings
@@ -166,6 +166,16 @@ class Rounding:
             for arrival, lacks in zip(job.receivers, lacking, strict=True)
         ]
         return job.model_copy(update={"receivers": arrivals})
+
+
+def covering_network(job: Arrivals) -> Arrivals:
+    """Return the job with sigmas of at least half its crossing time, for timestamps that may say nothing."""
+    least_ns = max(separations_m(tuple(job.receivers)), default=0.0) / 2 / METRES_PER_NS
+    arrivals = [
+        arrival.model_copy(update={"arrival_sigma_ns": max(arrival.arrival_sigma_ns or 0.0, least_ns)})
+        for arrival in job.receivers
+    ]
+    return job.model_copy(update={"receivers": arrivals})
 
 
 def _allowed_for_ns(arrival: Arrival) -> float:

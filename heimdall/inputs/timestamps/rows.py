@@ -19,7 +19,7 @@ from heimdall.inputs.timestamps.grouping.grouping import Grouping
 from heimdall.inputs.timestamps.network import Network
 from heimdall.inputs.timestamps.pair_rows import MOST_PAIRS, PairReader, Remarks
 from heimdall.inputs.timestamps.receptions import MOST_ROWS, Reception, job_of
-from heimdall.inputs.timestamps.resolution import SURVEYED, Resolution, Stamps, resolution_of
+from heimdall.inputs.timestamps.resolution import SURVEYED, Resolution, Stamps, covering_network, resolution_of
 from heimdall.inputs.timestamps.timeline import Timeline
 from heimdall.numerics.geo.rounding import STEPS_PER_SIGMA
 from heimdall.wire.geo import Receiver
@@ -28,6 +28,7 @@ from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns
 from heimdall.wire.transmitter import Transmitter
+from heimdall.wire.warnings import WarningCode
 
 logger = logging.getLogger(__name__)
 
@@ -165,6 +166,8 @@ class RowReader:
         time_ns = self._time_ns(rows, job) if "time" in self.columns.at else None
         if time_ns is not None and is_date(time_ns):
             job, time_ns = job.model_copy(update={"capture_time": format_datetime_ns(time_ns)}), None
+        if WarningCode.STAMP_UNIT in (self.resolution.doubts or {}):
+            job = covering_network(job)
         transmission = Transmission(name, job, place, tuple(ignored), source, self._network.frame)
         transmission.middle, transmission.doubts = self._network.middle, self.resolution.doubts
         if remarks.doubts:

@@ -57,7 +57,7 @@ class Alternatives(NamedTuple):
 
 def alternatives(problem: Problem, fits: Fits, bounds: Sequence[Bound], *, trusts_sigmas: bool) -> Alternatives:
     """Weigh the fitted hypotheses against each other, and outline those that are nearly as likely as the best."""
-    ranges, hypotheses, reach_m = problem
+    ranges, hypotheses, reach_m, _ = problem
     costs, scales = _costs(problem, fits, trusts_sigmas=trusts_sigmas)
     covariances_m2 = fits.covariances_m2 * scales[:, np.newaxis, np.newaxis]
     for bound in bounds:
@@ -72,7 +72,9 @@ def alternatives(problem: Problem, fits: Fits, bounds: Sequence[Bound], *, trust
     inner_m = contours_m(fits.positions_m[close], covariances_m2[close], _COST_68 - costs[close], bounds)
     best_first = [index for index in costs.argsort().tolist() if likely[index] and are_free[index]]
     candidates = [Candidate(_pair(fits.positions_m[i]), _covariance(covariances_m2[i])) for i in best_first]
-    return Alternatives(np.vstack([outer_m, inner_m * math.sqrt(_COST_95 / _COST_68)]), candidates)
+    # The 68 % ellipse alone must not drive the 95 % one beyond the network's reach.
+    inner_m = _drawn_in(inner_m * math.sqrt(_COST_95 / _COST_68), bounds[:1])
+    return Alternatives(np.vstack([outer_m, inner_m]), candidates)
 
 
 def around(candidate: Candidate, bounds: Sequence[Bound]) -> Alternatives:
@@ -86,7 +88,10 @@ def contours_m(positions_m: Floats, covariances_m2: Floats, costs: Floats, bound
     """Return points (n, 2) on the contours at these costs above each position's own, drawn in to the bounds."""
     variances_m2, axes = np.linalg.eigh(covariances_m2 * costs[:, np.newaxis, np.newaxis])
     rings_m = positions_m[:, :, np.newaxis] + (axes * np.sqrt(variances_m2.clip(0))[:, np.newaxis, :]) @ _RING
-    points_m: Floats = rings_m.mT.reshape(-1, 2)
+    return _drawn_in(rings_m.mT.reshape(-1, 2), bounds)
+
+
+def _drawn_in(points_m: Floats, bounds: Sequence[Bound]) -> Floats:
     for centre_m, radius_m in bounds:
         away_m = points_m - centre_m
         points_m = centre_m + away_m * (radius_m / np.maximum(np.hypot(*away_m.T), radius_m))[:, np.newaxis]
@@ -101,7 +106,7 @@ def covering(covariance_m2: Covariance, points_m: Floats) -> Covariance:
     """
     east_m, north_m = points_m.T
     for _ in range(_MOST_WIDENINGS if len(points_m) else 0):
-        costs = _cost_of(east_m, north_m, covariance_m2)
+        costs = cost_of(east_m, north_m, covariance_m2)
         farthest = int(costs.argmax())
         if not costs[farthest] > _COST_95 * _TOLERANCE:
             break
@@ -110,6 +115,11 @@ def covering(covariance_m2: Covariance, points_m: Floats) -> Covariance:
         en += share * east * north
         covariance_m2 = (ee + share * east * east, en), (en, nn + share * north * north)
     return covariance_m2
+
+
+def covers(covariance_m2: Covariance, point_m: Pair) -> bool:
+    """Return whether the 95 % ellipse contains a point, with the tolerance of `covering`."""
+    return bool(cost_of(*point_m, covariance_m2) <= _COST_95 * _TOLERANCE)
 
 
 def covering_both(first_m2: Covariance, second_m2: Covariance) -> Covariance:
@@ -125,7 +135,7 @@ def distinct(candidates: Sequence[Candidate]) -> list[Candidate]:
     kept: list[Candidate] = []
     for candidate in candidates:
         east_m, north_m = candidate.position_m
-        if all(_cost_of(east_m - at[0], north_m - at[1], covariance_m2) > _COST_95 for at, covariance_m2 in kept):
+        if all(cost_of(east_m - at[0], north_m - at[1], covariance_m2) > _COST_95 for at, covariance_m2 in kept):
             kept.append(candidate)
     return kept[:_MOST_CANDIDATES]
 
@@ -155,7 +165,7 @@ def _cost_of_leaving(bound: Bound, positions_m: Floats, covariances_m2: Floats) 
     return np.asarray((distances_m - bound.radius_m) ** 2 / (variances_m2 + np.finfo(float).tiny))
 
 
-def _cost_of(east_m: Floats | float, north_m: Floats | float, covariance_m2: Covariance) -> Floats:
+def cost_of(east_m: Floats | float, north_m: Floats | float, covariance_m2: Covariance) -> Floats:
     """Return the squared Mahalanobis distance of offsets."""
     (ee, en), (_, nn) = covariance_m2
     # A needle's determinant can round to zero.

@@ -86,11 +86,17 @@ class Hypothesis(NamedTuple):
 
 
 class Problem(NamedTuple):
-    """The hypotheses about one fix. `reach_m` is how far from the network a transmitter can be."""
+    """The hypotheses about one fix.
+
+    Attributes:
+        reach_m: how far from the network a transmitter can be.
+        spread_m: the greatest sigma of a position that the arrivals leave open. Pinned hypotheses go farther.
+    """
 
     ranges: Ranges
     hypotheses: Sequence[Hypothesis]
     reach_m: float
+    spread_m: float
 
 
 class Fits(NamedTuple):
@@ -180,7 +186,7 @@ class _Equations(NamedTuple):
 
     @classmethod
     def of(cls, problem: Problem) -> _Equations:
-        ranges, hypotheses, reach_m = problem
+        ranges, hypotheses, _, spread_m = problem
         centre_m, radius_m = ranges.centre_m, ranges.radius_m
         east_m, north_m, lifts_m, lift_sigmas_m, are_pinned = np.array(
             [(*each.start_m, *each.lift_m, each.is_pinned) for each in hypotheses]
@@ -195,7 +201,7 @@ class _Equations(NamedTuple):
         squares_m2 = np.maximum(np.vecdot(outwards_m, outwards_m), (_PINNED_SHARE * radius_m) ** 2 + _NEAREST_M)
         pins = outwards_m * (are_pinned / (_PINNED_SHARE * squares_m2))[:, np.newaxis]
         priors = np.zeros((len(hypotheses), 3, 3))
-        priors[:, :2, :2] = np.eye(2) / reach_m**2 + pins[:, :, np.newaxis] * pins[:, np.newaxis, :]
+        priors[:, :2, :2] = np.eye(2) / spread_m**2 + pins[:, :, np.newaxis] * pins[:, np.newaxis, :]
         priors[:, 2, 2] = np.maximum(lift_sigmas_m, _LEAST_HEIGHT_SIGMAS * ranges.sigmas_m.min()) ** -2
         shared = (ranges.sigmas_m, np.append(centre_m, radius_m), *_Paths.of(ranges))
         return cls(states_m, lifts_m, priors, believed, *(each[np.newaxis].repeat(len(believed), 0) for each in shared))

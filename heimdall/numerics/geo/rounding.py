@@ -28,7 +28,7 @@ _MOST_DECIMALS: Final = 9
 """Number of decimals that are examined: nanoseconds, or a tenth of a millimetre."""
 _DIVISORS: Final = np.sort([2.0**a * 3**b * 5**c for a in range(28) for b in range(4) for c in range(9)])
 """The numbers of parts into which a format may divide a degree or a second: decimal, sexagesimal, binary or mixed."""
-_COARSEST_DEG, _COARSEST_S = 0.1, 1e-3
+COARSEST_DEG, _COARSEST_S = 0.1, 1e-3
 """The largest steps that are reported. A value that is rounder still is so by design."""
 _MICROSECOND: Final = 1e-6
 _BY_CHANCE: Final = 2e-3
@@ -100,7 +100,9 @@ def rounded_positions(receivers: Sequence[Receiver]) -> Rounded | None:
     if not any(_is_harmful(each, _largest_step_m(*each.geolocation.coordinates[:2])) for each in receivers):
         return None
     steps_m = position_steps_m(frozenset(receiver.geolocation for receiver in receivers))
-    return _harmful(WarningCode.POSITION_ROUNDED, [(each, steps_m.get(each.geolocation, 0.0)) for each in receivers])
+    return harmful_rounding(
+        WarningCode.POSITION_ROUNDED, [(each, steps_m.get(each.geolocation, 0.0)) for each in receivers]
+    )
 
 
 @lru_cache(maxsize=4096)
@@ -110,7 +112,7 @@ def _largest_step_m(longitude: float, latitude: float) -> float:
         return 0.0
     degrees = _as_typed(Point(coordinates=(longitude, latitude)))
     digits = [_last_digit(frozenset({value})) for value in degrees]
-    fitting = _DIVISORS[_fit(degrees, _DIVISORS, min(*digits, _COARSEST_DEG)) & (_DIVISORS * _COARSEST_DEG >= 1)]
+    fitting = _DIVISORS[_fit(degrees, _DIVISORS, min(*digits, COARSEST_DEG)) & (_DIVISORS * COARSEST_DEG >= 1)]
     return max(*digits, 1 / float(fitting[0])) * max(degree_lengths_m(latitude))
 
 
@@ -134,18 +136,18 @@ def start_steps_ns(starts_ns: Mapping[str, Collection[int]], rates_hz: Collectio
     return {name: NANOSECONDS * step_s for name, step_s in steps_s.items() if step_s > tick_s}
 
 
-def rounded_starts(starts_ns: Mapping[Receiver, int], steps_ns: Mapping[str, float]) -> Rounded | None:
-    """Return the rounding of one job's start times, if it can matter.
+def rounded_starts_ns(starts_ns: Mapping[str, int], steps_ns: Mapping[str, float]) -> dict[str, float]:
+    """Return the steps that apply to one job's start times, by receiver id.
 
     Recordings that start at the same fraction of a second were triggered, and not rounded.
     """
     if len({start_ns % NANOSECONDS for start_ns in starts_ns.values()}) <= 1:
-        return None
-    steps_m = [(receiver, steps_ns.get(receiver.id, 0.0) * METRES_PER_NS) for receiver in starts_ns]
-    return _harmful(WarningCode.START_ROUNDED, steps_m)
+        return {}
+    return {name: steps_ns[name] for name in starts_ns if name in steps_ns}
 
 
-def _harmful(code: WarningCode, steps_m: Iterable[tuple[Receiver, float]]) -> Rounded | None:
+def harmful_rounding(code: WarningCode, steps_m: Iterable[tuple[Receiver, float]]) -> Rounded | None:
+    """Return the rounding of those receivers whose step can matter beside their clock's sigma, if there are any."""
     sigmas_m = {receiver.id: step_m / STEPS_PER_SIGMA for receiver, step_m in steps_m if _is_harmful(receiver, step_m)}
     return Rounded(code, sigmas_m) if sigmas_m else None
 
@@ -166,14 +168,14 @@ def position_steps_m(places: frozenset[Point]) -> dict[Point, float]:
     columns = [frozenset(column) for column in zip(*geographic.values(), strict=True)]
     every_deg = columns[0] | columns[1]
     last_digit_deg = _last_digit(every_deg)
-    shared_deg = _step(every_deg, last_digit_deg, _COARSEST_DEG)
+    shared_deg = _step(every_deg, last_digit_deg, COARSEST_DEG)
     # A format with significant digits gives each column its own number of decimals. It takes a network to show that.
     is_network = len(geographic) >= FEWEST_RECEIVERS
-    columns_deg = [_step(each, _last_digit(each) if is_network else last_digit_deg, _COARSEST_DEG) for each in columns]
+    columns_deg = [_step(each, _last_digit(each) if is_network else last_digit_deg, COARSEST_DEG) for each in columns]
     steps_m = {}
     for place, degrees in geographic.items():
         # Positions come from many sources. Both coordinates end in a zero only once in a hundred, so digits count.
-        own_deg = _step(frozenset(degrees), max(shared_deg, _last_digit(frozenset(degrees))), _COARSEST_DEG)
+        own_deg = _step(frozenset(degrees), max(shared_deg, _last_digit(frozenset(degrees))), COARSEST_DEG)
         lengths_m = zip(columns_deg, degree_lengths_m(place.latitude), strict=True)
         steps_m[place] = math.hypot(*(max(deg, own_deg) * m for deg, m in lengths_m)) / math.sqrt(2)
     return steps_m

@@ -12,10 +12,10 @@ ROOM_M: Final = 50.0
 """Size up to which a network may be indoors. Its receivers may then be on the ceiling, and hear nothing far away."""
 REACH_RADII, _FARTHEST_GROUND_WAVE_M = 50.0, 500e3
 """How far from a network its transmitter is sought. No small network hears one beyond an airliner's horizon."""
-_GROUND_RANGE_M_HZ: Final = 70e3 * 868e6
+_GROUND_RANGE_M_HZ: Final = 60e3 * 868e6
 """Range along the ground times the frequency. For one link budget, the range in free space falls as 1/frequency.
 
-At 868 MHz it is 70 km, the horizon between two masts of 70 m. At 145 MHz it is 420 km.
+At 868 MHz it is 60 km, the horizon between two masts of 50 m. At 145 MHz it is 360 km.
 """
 _LEAST_BASELINES: Final = 2.5
 """Least range, in baselines. Whoever has built a network expects its transmitters to reach across it."""

@@ -125,14 +125,16 @@ async def test_beacons_keep_a_canary_that_corrects_production(own_station, tmp_p
     assert await operator.objections() == {}
 
 
-async def test_promote_says_what_is_held_against_a_shadow_and_promotes_it(own_station, tmp_path):
+async def test_promote_refuses_a_shadow_that_has_failed_unless_forced(own_station, tmp_path):
     """A shadow is never withdrawn, because it answers no job."""
     operator = Operator(own_station, NETWORK, swapped(tmp_path))
     await operator.run("ctl shadow 3 --timeout 600")
     await operator.locate(60, beacons=True)
     await operator.reached("compared_count", 60)
     await operator.reached("truth_count", 60)
-    said = await operator.run("ctl promote 3 --timeout 600")
+    assert "--force" in await operator.run("ctl promote 3 --timeout 600", 1)
+    assert set(await operator.locate(10)) == {"2"}
+    said = await operator.run("ctl promote 3 --force --timeout 600")
     assert all(f"fails the check `{point}`" in said for point in ("contradictions", "beacon coverage"))
     assert "production is version 3" in said
 

@@ -61,13 +61,14 @@ def test_unnamed_column_is_not_blamed_on_decimal_commas(tmp_path: Path) -> None:
         read(tmp_path / "rx.csv", "name,latitude,longitude\nTorino,45.044,7.672,250\n")
 
 
-def test_a_pipe_can_be_read_twice() -> None:
-    """A table given as a pipe can be read twice, because the calibration is read from the same table."""
-    reading, writing = os.pipe()
-    with os.fdopen(writing, "wb") as pipe:
-        pipe.write(TABLE.encode())
-    with os.fdopen(reading):
-        assert [len(read_receivers(Path(f"/dev/fd/{reading}"))) for _ in range(2)] == [2, 2]
+def test_each_read_of_a_pipe_gives_its_own_table() -> None:
+    """The second pipe has the path of the first."""
+    for name in ("monday", "tuesday"):
+        reading, writing = os.pipe()
+        with os.fdopen(writing, "w") as pipe:
+            pipe.write(f"name,latitude,longitude\n{name},45.044,7.672\n")
+        with os.fdopen(reading):
+            assert [receiver.id for receiver in read_receivers(Path(f"/dev/fd/{reading}"))] == [name]
 
 
 def test_optional_receiver_columns_are_read(tmp_path: Path) -> None:

@@ -92,7 +92,7 @@ _CLIENT_WARNINGS_HEAD: Final = """\
 
 These need the user's files, or many fixes together. Heimdall's commands, its Python clients and the gateway's uploads
 add them, so the outcome in Redis and the event lack them. Those still have the same ellipse, except with
-`sigma_too_small` and `steady_error`, which need many fixes. To widen theirs too, state the sigma that the warning gives.
+`sigma_too_small` and `steady_error`, which need many fixes. To widen theirs too, state the sigma that is advised.
 """
 
 _CONFIGURATION_HEAD: Final = """\

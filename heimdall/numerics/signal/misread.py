@@ -42,8 +42,12 @@ _CLIPPED: Final = 0.1
 """Share of the values at the two extremes from which a signal is overdriven. The other sign would make them small."""
 _DISTINCT: Final = 0.25
 """Bits by which I and Q must differ, to be halves of one number."""
+_UNLIKE: Final = 1.0
+"""Bits by which they may differ, and still be I and Q: one is then twice as loud as the other."""
 _RANDOM: Final = 0.18
 """Bits that a component must save to be a signal by itself. The low half of a wider number saves none."""
+_CLEAN_TONE: Final = 0.1
+"""Ratio of different values to all values, below which they are those of a short period."""
 _LARGEST_FLOAT: Final = 2.0**32
 """Largest plausible float. Programs scale their samples at most like the widest integers."""
 
@@ -137,7 +141,11 @@ def _saves(declared: _Reading, other: _Reading, least_saving: float) -> bool:
     needed, ours, theirs = other.ordinary + least_saving, declared.datatype, other.datatype
     if (ours.component_bytes, ours.endian) == (theirs.component_bytes, theirs.endian) and theirs.kind != "f":
         return _is_wrapped(declared, other)
-    if needed >= declared.ordinary:
+    # The few values of a generator's tone lie far apart in any order of their bytes, so their steps are chance.
+    if needed >= declared.ordinary or (ours.component_bytes == theirs.component_bytes and declared.is_few_wide_values):
+        return False
+    # Weak values beside a few loud ones shrink as halves too. But I and Q would be alike, and a sign is far cheaper.
+    if theirs.component_bytes < ours.component_bytes and np.ptp(other.component_bits) > _UNLIKE:
         return False
     cheaper, dearer = declared.component_bits
     # A constant envelope ties Q to I, so the two shrink as one wider number. But true halves are not alike.
@@ -177,6 +185,12 @@ class _Reading:
         if not self._is_possible:
             return math.inf
         return min(self.predicted, histogram_bits(self._values, self._step) / self.datatype.component_bytes)
+
+    @property
+    def is_few_wide_values(self) -> bool:
+        """Whether a few values recur, although they are so wide that any noise would make them all differ."""
+        is_wide = self.datatype.component_bytes >= _WIDEST
+        return is_wide and len(np.unique(self._values)) < _CLEAN_TONE * self._values.size
 
     @cached_property
     def component_bits(self) -> list[float]:

@@ -22,7 +22,7 @@ from heimdall.numerics.signal.misread import why_misread
 from heimdall.numerics.signal.resampling import resample
 from heimdall.numerics.signal.streamed import Oscillator, StreamedSamples
 from heimdall.wire.geo import Receiver
-from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION, Datatype, SampleRange, SigmfMetadata
+from heimdall.wire.sigmf import CLOCKS, EXTENSION_NAME, EXTENSION_VERSION, Datatype, SampleRange, SigmfMetadata
 from heimdall.wire.text import abridged
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
@@ -348,6 +348,8 @@ def _global(capture: Capture) -> dict[str, Any]:
         "core:sample_rate": capture.sample_rate,
         "core:num_channels": capture.num_channels,
     }
+    if CLOCKS in fields and _clocks_are_idle(capture):
+        del fields[CLOCKS]
     if capture.receivers:
         fields["heimdall:receivers"] = [
             receiver.model_dump(mode="json", exclude_none=True) for receiver in capture.receivers
@@ -359,6 +361,12 @@ def _global(capture: Capture) -> dict[str, Any]:
     if capture.receivers or capture.windows or capture.transmitter:
         fields["core:extensions"] = [*_other_extensions(capture.description), _EXTENSION]
     return fields
+
+
+def _clocks_are_idle(capture: Capture) -> bool:
+    """Return whether the clocks can have neither drifted nor been rounded, because all start with the job."""
+    clocks, fresh = capture.description[CLOCKS], {"last_timestamp": capture.capture_time}
+    return not capture.windows and isinstance(clocks, dict) and all(clock == fresh for clock in clocks.values())
 
 
 def _other_extensions(description: Mapping[str, JsonValue]) -> list[JsonValue]:

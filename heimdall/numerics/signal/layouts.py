@@ -80,10 +80,10 @@ def suspected_mistakes(samples: Samples) -> Mistake:
         suspected |= Mistake.PLANAR
     # In the dataset's own order, a sample is most like the one that comes a whole frame later.
     stream = samples[:, : _GLANCE_VALUES // count].T.ravel()
-    lags = np.array([0, count, 1, *_other_counts(count)])
-    if len(stream) <= lags.max():
+    lags = [0, count, 1, *_other_counts(count)]
+    if len(stream) <= max(lags):
         return suspected
-    power, own, *others = (complex(np.vdot(stream[: len(stream) - lag], stream[lag:])) for lag in lags.tolist())
+    power, own, *others = (complex(np.vdot(stream[: len(stream) - lag], stream[lag:])) for lag in lags)
     if own.real < _AT_THE_EDGE * power.real:
         suspected |= Mistake.PLANAR
     next_one, *later = (abs(other) > abs(own) + _CHANCE * power.real for other in others)
@@ -145,8 +145,13 @@ def _least_saving(rows: NDArray[np.complex128]) -> float:
 
 def _are_circular(rows: Samples | NDArray[np.complex128]) -> bool:
     """Return whether I and Q are uncorrelated and equally loud at every receiver."""
-    rows = rows - rows.mean(axis=1, keepdims=True)
-    return bool((np.abs(np.vecdot(rows.conj(), rows)) <= _NOT_CIRCULAR * np.vecdot(rows, rows).real).all())
+    # This runs for every job, so the offsets are taken out of the sums, and not out of a copy of the samples.
+    for row, total in zip(rows, rows.sum(axis=1).tolist(), strict=True):
+        square = complex(row @ row) - total * total / len(row)
+        power = float(np.vdot(row, row).real) - abs(total * total) / len(row)
+        if abs(square) > _NOT_CIRCULAR * power:
+            return False
+    return True
 
 
 def _fewest_bits(rows: NDArray[np.complex128], pieces: int = 1, *, may_be_real: bool) -> float:

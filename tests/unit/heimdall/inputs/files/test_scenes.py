@@ -95,7 +95,7 @@ def test_files_are_matched_by_receiver_id_or_name(tmp_path, table):
     Digits in a date or counter are not mistaken for an id. The metadata contains the receivers' ids, not their names.
     """
     (tmp_path / "rx").write_text(table)
-    options = ReadOptions(receivers=read_receivers(tmp_path / "rx"))
+    options = ReadOptions(receivers=read_receivers(tmp_path / "rx"), in_order=True)
     by_name = scene([sigmf(tmp_path, f"20240101_{name}_1") for name in NAMES[:3]], options)
     assert ids(by_name) == ids(scene([sigmf(tmp_path, f"20240101_rx0{id_}") for id_ in "312"], options)) == [*"312"]
     assert "Torino" not in json.dumps(by_name.capture.metadata())

@@ -24,6 +24,8 @@ _FAULTS: Final = {
     Mistake.BACK_TO_BACK: Fault.BACK_TO_BACK,
     Mistake.CHANNEL_COUNT: Fault.OTHER_CHANNEL_COUNT,
 }
+_MOST_REORDERED: Final = 1 << 22
+"""Most samples that are copied into other layouts. That is 32 MiB, and more than a message holds."""
 _AS_COHERENT: Final = 0.9
 """Share of the declared layout's coherence that another needs, if it predicts the samples clearly better."""
 _FAR_LESS_UNSHARED: Final = 1 / 3
@@ -45,8 +47,9 @@ def with_layout_checked(
     is_whole = capture.streamed is None and capture.windows == 1
     suspected = suspected_mistakes(samples)
     # A part of a dataset shows only how many channels it has.
-    possible = suspected if is_whole else suspected & Mistake.CHANNEL_COUNT
-    for rival in rivals(capture.samples if is_whole else samples, possible) if possible else ():
+    may_reorder = is_whole and capture.samples.size <= _MOST_REORDERED
+    possible = suspected if may_reorder else suspected & Mistake.CHANNEL_COUNT
+    for rival in rivals(capture.samples if may_reorder else samples, possible) if possible else ():
         if _explains_better(rival, measurement, channels, job, timing):
             return _with_fault(measurement, _FAULTS[rival.mistake], len(channels))
     # A weak signal is hardly predictable in any layout. Its delays, and its receivers' phases, still show these two.

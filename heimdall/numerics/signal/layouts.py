@@ -73,6 +73,30 @@ class _Layout(NamedTuple):
     planes: int
 
 
+class _Declared(NamedTuple):
+    """How the declared layout fares on the bytes that a layout with some number of planes is tried on.
+
+    Attributes:
+        bits: the fewest bits per value.
+        separate_bits: the bits if no receiver is predicted from another.
+        are_alike: whether I and Q alternate like the values of a plane.
+        least_saving: the bits that planes must save otherwise.
+    """
+
+    bits: float
+    separate_bits: float
+    are_alike: bool
+    least_saving: float
+
+    @classmethod
+    def of(cls, samples: Samples, first: int, frames: int, planes: int) -> _Declared:
+        starts = (np.arange(planes) * samples.shape[1] + first) // planes
+        pieces = np.add.outer(starts, np.arange(max(frames // planes, _SHORTEST_PIECE)))
+        rows = samples.take(pieces.ravel(), axis=1, mode="clip").astype(np.complex128)
+        bits = _fewest_bits(rows, planes, may_be_real=True)
+        return cls(bits, predicted_bits(rows, pieces=planes), _alternate_alike(rows), _least_saving(rows))
+
+
 def suspected_mistakes(samples: Samples) -> Mistake:
     """Return the mistakes that a glance at a signal's samples suggests. Correct real signals are suspected too."""
     suspected, count = Mistake(0), len(samples)
@@ -99,22 +123,21 @@ def rivals(samples: Samples, suspected: Mistake) -> Iterator[Rival]:
     if frames < _FEWEST_FRAMES:
         return
     loudest, compared = _loudest_frame(samples), []
-    declared: dict[int, tuple[float, bool, float]] = {}
+    declared: dict[int, _Declared] = {}
     for layout in (each for each in _layouts(samples) if each.mistake in suspected):
         # Both readings must cover the same bytes, because a burst is dearer than its pauses.
         first = min(max(loudest * layout.planes % length - frames // 2, 0), length - frames)
         if layout.planes not in declared:
-            starts = (np.arange(layout.planes) * length + first) // layout.planes
-            pieces = np.add.outer(starts, np.arange(max(frames // layout.planes, _SHORTEST_PIECE)))
-            rows = samples.take(pieces.ravel(), axis=1, mode="clip").astype(np.complex128)
-            bits = _fewest_bits(rows, layout.planes, may_be_real=True)
-            declared[layout.planes] = bits, _alternate_alike(rows), _least_saving(rows)
+            declared[layout.planes] = _Declared.of(samples, first, frames, layout.planes)
+        ours = declared[layout.planes]
         start, stop = (frame * count // len(layout.values) for frame in (first, first + frames))
-        declared_bits, are_alike, least_of_planes = declared[layout.planes]
-        seems_planar = are_alike and layout.mistake is Mistake.PLANAR
         rows = _complex(layout.values[:, start:stop]).astype(np.complex128)
-        saving = declared_bits - _fewest_bits(rows, may_be_real=seems_planar)
-        least_saving = least_of_planes if layout.mistake is Mistake.PLANAR else _CLEARLY_FEWER
+        # The parts of a loop predict each other, whatever the layout. So each receiver must gain by itself too.
+        if layout.planes >= count and predicted_bits(rows) > ours.separate_bits - _CLEARLY_FEWER:
+            continue
+        seems_planar = ours.are_alike and layout.mistake is Mistake.PLANAR
+        saving = ours.bits - _fewest_bits(rows, may_be_real=seems_planar)
+        least_saving = ours.least_saving if layout.mistake is Mistake.PLANAR else _CLEARLY_FEWER
         if saving > (-_MUCH_MORE if seems_planar else least_saving):
             compared.append((saving, layout))
     for saving, layout in sorted(compared, key=lambda entry: -entry[0])[:_MOST_RIVALS]:

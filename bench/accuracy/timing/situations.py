@@ -161,7 +161,10 @@ _SKY: Final = Situation(spacing_m=(400e3, 750e3), frequency_hz=7e6, sample_rate_
 _MODES: Final = replace(_SKY, receivers=5, duration_s=8, sky_wave_m=45e3, fading=(1e-3, 0.5), waveform=waveforms.ssb)
 _CAR: Final = Situation(receivers=5, spacing_m=(8e3, 25e3), frequency_hz=435e6, duration_s=1, fading=(2e-6, 20))
 _LONGER: Final = Situation(receivers=5, frequency_hz=435e6, duration_s=2)
-_FAST: Final = replace(_LONGER, frequency_hz=1e9, duration_s=0.5, speed_m_s=250)
+# 1 GHz is aeronautical, so without a stated path the height would be unknown.
+_FAST: Final = replace(
+    _LONGER, frequency_hz=1e9, duration_s=0.5, speed_m_s=250, stated=Transmitter(propagation="ground")
+)
 CONDITIONS: Final = (
     SituationTargets("clean", Situation(), max_median_m=60, max_flagged=0.05),
     *_with_7_and_3("oscillators ±150 Hz", Situation(oscillator_hz=150, frequency_hz=433.5e6), (150, 300)),

@@ -42,8 +42,8 @@ _BELOW_CEILING_M: Final = (2.0, 1.0)
 _RUNG: Final = 1.3
 """Ratio of the successive ranges that are tried on the fix's bearing. An ellipse between them is at most 30 % short."""
 _FARTHER_COST: Final = 2.0
-"""Cost of any other range on the same bearing. It turns the 95 % limit for two dimensions into that for one."""
-_SPREAD_DISTANCES: Final = 2.0
+"""Least cost of another range on the same bearing. It turns the 95 % limit for two dimensions into that for one."""
+_SPREAD_DISTANCES: Final = 8.0
 """Sigma of an open range, in distances of the fix. Its 95 % ellipse then ends about where `_farther` does."""
 _MOST_DISTANCE_COST: Final = 4.0
 """Largest cost of a second position for being farther away. It stays below the 95 % limit, since the position fits."""
@@ -178,7 +178,7 @@ def _farther(given: Hypothesis, ranges: Ranges, farthest_m: float) -> Iterator[H
     distance_m = max(math.hypot(out_east_m, out_north_m), ranges.radius_m / REACH_RADII, _LEAST_SIGMA_M)
     for rung in range(1, math.ceil(math.log(farthest_m / distance_m, _RUNG))):
         start_m = east_m + out_east_m * _RUNG**rung, north_m + out_north_m * _RUNG**rung
-        cost = given.cost + _FARTHER_COST + _distance_cost(given.start_m, start_m, ranges)
+        cost = given.cost + max(_FARTHER_COST, _distance_cost(given.start_m, start_m, ranges))
         yield Hypothesis(given.lift_m, start_m, cost=cost, is_pinned=True)
 
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from heimdall.inference.features.propagation import MAX_PRIOR_M, PRIOR_RADII, SHORT_WAVE_HZ
+from heimdall.inference.features.propagation import MAX_PRIOR_M, PRIOR_RADII
 from heimdall.inference.model.outputs import Estimate
 from heimdall.inference.quality.evidence import Evidence
 from heimdall.numerics.geo.sites import centroid
@@ -12,13 +12,15 @@ ROOM_M: Final = 50.0
 """Size up to which a network may be indoors. Its receivers may then be on the ceiling, and hear nothing far away."""
 REACH_RADII, _FARTHEST_GROUND_WAVE_M = 50.0, 500e3
 """How far from a network its transmitter is sought. No small network hears one beyond an airliner's horizon."""
-_GROUND_RANGE_M_HZ: Final = 60e3 * 868e6
+_GROUND_RANGE_M_HZ: Final = 45e3 * 868e6
 """Range along the ground times the frequency. For one link budget, the range in free space falls as 1/frequency.
 
-At 868 MHz it is 60 km, the horizon between two masts of 50 m. At 145 MHz it is 360 km.
+At 868 MHz it is 45 km, the horizon between two masts of 30 m. At 433 MHz it is 90 km.
 """
-_LEAST_BASELINES: Final = 2.5
-"""Least range, in baselines. Whoever has built a network expects its transmitters to reach across it."""
+_LOWEST_UHF_HZ: Final = 300e6
+"""Frequency below which that range is no bound, because the troposphere often carries a signal far beyond it."""
+_LEAST_BASELINES: Final = 10.0
+"""Least range, in baselines. Whoever has built a network expects its transmitters to reach well across it."""
 
 
 def reach_m(evidence: Evidence, fix: Estimate, radius_m: float) -> float:
@@ -34,9 +36,9 @@ def is_out_of_reach(place: Estimate, evidence: Evidence, fix: Estimate) -> bool:
 
 
 def _ground_range_m(evidence: Evidence, fix: Estimate) -> float:
-    """Return the range of a ground path above short wave. Others have none, and a fix beyond it refutes it."""
+    """Return the range of a ground path at UHF and above. Others have none, and a fix beyond it refutes it."""
     prior, frequency_hz = evidence.prior, evidence.job.center_frequency_hz
-    if prior.propagation != "ground" or not frequency_hz or frequency_hz <= SHORT_WAVE_HZ[1]:
+    if prior.propagation != "ground" or not frequency_hz or frequency_hz < _LOWEST_UHF_HZ:
         return MAX_PRIOR_M
     range_m = max(_GROUND_RANGE_M_HZ / frequency_hz, _LEAST_BASELINES * prior.baseline_m)
     return min(range_m, MAX_PRIOR_M) if _from_network_m(fix, evidence) <= range_m else MAX_PRIOR_M

@@ -307,7 +307,7 @@ def _failed_production(view: RegistryView) -> list[str]:
     named = view.records.get(view.aliases.get(PRODUCTION, ""))
     if named is None or not named.failed:
         return []
-    cure = f"to serve it anyway, run `heimdall ctl promote {named.version}`"
+    cure = f"to serve it anyway, run `heimdall ctl promote {named.version} --force`"
     return [f"version {named.version} is named as production, but has failed ({named.tags[FAILED_TAG]}): {cure}"]
 
 

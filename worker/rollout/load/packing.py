@@ -67,5 +67,6 @@ def packed_digests(directory: Path) -> dict[str, str]:
     digests = {}
     for file in packed_files(directory):
         with file.open("rb") as content:
-            digests[file.name] = hashlib.file_digest(content, blake3).hexdigest()
+            digest = hashlib.file_digest(content, blake3)  # type: ignore[type-var]  # Its `update` returns the hasher.
+            digests[file.name] = digest.hexdigest()
     return digests

@@ -79,7 +79,7 @@ class History:
     def _copied(self, model_version: Any) -> list[str]:
         """Return the names of the tags that tell another version's history."""
         tags, original = tags_of(model_version), _COPY_SOURCE.fullmatch(model_version.source or "")
-        history = [name for name in _HISTORY_TAGS if name in tags]
+        history: list[str] = [name for name in _HISTORY_TAGS if name in tags]
         if original is None or not history or tags.get(OWNER_TAG) == _identity(model_version):
             return []
         if OWNER_TAG not in tags:  # Stored without a mark, so only a difference from the original shows what is own.

@@ -106,15 +106,17 @@ def result_members(jobs: Sequence[LocatedJob], stale_after_s: float) -> list[Mem
     return results
 
 
-def encode_result(members: Members, step_s: Sequence[float], total_s: float) -> bytes:
+def encode_result(members: Members, step_s: Sequence[float], total_s: float, fetch_s: float = 0.0) -> bytes:
     """Add the step durations and the total duration to a result, and serialise it as JSON."""
-    add_timings(members, step_s, total_s)
+    add_timings(members, step_s, total_s, fetch_s)
     return encode_members(members)
 
 
-def add_timings(members: Members, step_s: Sequence[float], total_s: float) -> None:
+def add_timings(members: Members, step_s: Sequence[float], total_s: float, fetch_s: float = 0.0) -> None:
     """Add the timing fields to a result dict. `step_s` holds the duration of each of `STEPS`, in seconds."""
     timings = {step: round(1e7 * seconds) / 1e4 for step, seconds in zip(_TIMINGS, (*step_s, total_s), strict=True)}
+    if fetch_s:
+        timings = {"fetch": round(1000 * fetch_s, 4), **timings}
     if "predictions" in members:
         members["total_time_ms"] = timings["total"]
         members["samples_per_second"] = len(members["predictions"]) / max(timings["total"] / 1000, 1e-9)
@@ -202,6 +204,8 @@ def _fix(
         absent = [{"id": receiver_id, "reason": reason} for receiver_id, reason in job.recording.absent]
         members["receivers_ignored"] = [*members["receivers_ignored"], *absent]
     attach_warnings(members, assessment.warnings, with_flags=False)
+    if job.recording.cut:
+        attach_warnings(members, {WarningCode.FILES_CUT: job.recording.cut})
     if job.headers.warnings:
         attach_warnings(members, {WarningCode.HEADER_IGNORED: "; ".join(job.headers.warnings)})
     if job.headers.frame is not None:

@@ -101,7 +101,12 @@ class IgnoredReceiver(WireModel):
 class Timings(WireModel):
     """Durations of the stages, milliseconds."""
 
-    queue: NonNegative = Field(description="Time from delivery to the start of the micro-batch, in milliseconds.")
+    fetch: NonNegative = Field(
+        0.0, description="Time that the stores took to deliver the job's claimed files, in milliseconds."
+    )
+    queue: NonNegative = Field(
+        description="Time from delivery to the start of the micro-batch, apart from `fetch`, in milliseconds."
+    )
     decode: NonNegative = Field(description="Time to decode this job's samples, in milliseconds.")
     features: NonNegative = Field(description="Time to compute this job's model inputs, in milliseconds.")
     inference: NonNegative = Field(description="Duration of the ONNX runs that the job was part of, in milliseconds.")

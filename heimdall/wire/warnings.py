@@ -34,6 +34,7 @@ class WarningCode(StrEnum):
     HEADER_IGNORED = auto()
     INPUT_PADDED = auto()
     SAMPLES_UNUSED = auto()
+    FILES_CUT = auto()
     TWO_TRANSMITTERS = auto()
     FADING_OR_TWO_TRANSMITTERS = auto()
     AMBIGUOUS_DELAY = auto()
@@ -152,6 +153,9 @@ WARNING_TABLE: Final[Mapping[WarningCode, WarningRow]] = {
     ),
     WarningCode.SAMPLES_UNUSED: WarningRow(
         None, Handling.NOTED, "The job is so long that the model uses less than half of it."
+    ),
+    WarningCode.FILES_CUT: WarningRow(
+        None, Handling.NOTED, "A claimed file is short and could not be left out, so the others were cut to its length."
     ),
     WarningCode.TWO_TRANSMITTERS: WarningRow(
         "inconsistent", Handling.COVERED, "The receivers seem to detect more than one transmitter."

@@ -82,6 +82,7 @@ class JobDataset(NamedTuple):
         arrivals: the times of arrival, if the job has no IQ. The body is then its JSON, with one empty range.
         within: the area in which the job expects the transmitter.
         absent: the (id, reason) of each receiver that the job names, but that has no channel in the dataset.
+        cut: a sentence that says how far the receivers' files were cut to give them one length, if that was far.
     """
 
     datatype: Datatype | None
@@ -99,6 +100,7 @@ class JobDataset(NamedTuple):
     arrivals: StatedArrivals | None = None
     within: Within | None = None
     absent: tuple[tuple[str, str], ...] = ()
+    cut: str | None = None
 
     @property
     def is_streamed(self) -> bool:

@@ -65,7 +65,7 @@ def _require_common_signal(evidence: Evidence) -> None:
         summary = "no delays could be measured"
     else:
         summary = f"no two of {evidence.names([True] * len(heard))} detect the same signal"
-    if causes := causes_of_no_signal(evidence):
+    if (causes := causes_of_no_signal(evidence)) or evidence.job.cut:  # The worker adds which file was short.
         raise NoCommonSignal("; ".join([summary, *causes]))
     signal, timing = evidence.measured.signal, evidence.model.contract.timing
     if signal and timing and timing.bands != "auto":

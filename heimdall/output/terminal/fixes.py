@@ -93,6 +93,7 @@ def _facts(found: Found, *, verbose: bool) -> Iterator[tuple[str, str | None]]:
         yield "quality", format_quality(fix.quality) if fix.quality else None
         yield "job", fix.job_id
     if verbose and isinstance(fix, LocalizationResult):
-        stages = ", ".join(f"{stage} {ms:.1f}" for stage, ms in fix.timings_ms if stage != "total")
+        hidden = {"total"} if fix.timings_ms.fetch else {"total", "fetch"}
+        stages = ", ".join(f"{stage} {ms:.1f}" for stage, ms in fix.timings_ms if stage not in hidden)
         yield "took", f"{fix.timings_ms.total:.1f} ms"
         yield "of these", stages

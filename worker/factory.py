@@ -169,6 +169,7 @@ def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> In
         max_bytes=settings.claim_max_bytes,
         memory_bytes=settings.claim_memory_bytes,
         timeout_s=settings.claim_timeout_s,
+        fewest_receivers=pipeline.fewest_receivers,
     )
     return Intake(claims, policy, pipeline.run, metrics, settings.max_body_bytes)
 

@@ -6,19 +6,21 @@ each other's data.
 
 import asyncio
 import hashlib
-import os
 import re
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote, unquote
 
 from heimdall.errors import CaptureError, HeimdallError
+from heimdall.infra.s3.client import S3, S3Client, is_installed
+from heimdall.infra.s3.failures import S3Error
 from heimdall.infra.whole_files import replace_whole
 from heimdall.wire.claim import Claim
 
-S3: Final = "s3://"
 FILE: Final = "file://"
 _FORM: Final = "use s3://bucket/prefix, or file:///folder for a folder that the workers see under the same path"
+_UPLOAD_S: Final = 600.0
+"""Time limit for one upload. It allows for a worker's largest dataset by default, 64 MiB, at 1 Mbit/s."""
 _KNOWN: Final = re.compile(r"s3://[^/]+(/.*)?|file:///.+")
 
 
@@ -26,12 +28,12 @@ class ClaimStore:
     """Stores large job bodies in S3 or a shared folder, so that the message only carries a reference.
 
     Args:
-        prefix: `s3://bucket/prefix` or `file:///folder`. S3 needs boto3, and uses boto3's usual settings for
+        prefix: `s3://bucket/prefix` or `file:///folder`. S3 needs the extra `s3`, and uses boto3's usual settings for
             credentials, region and endpoint, such as `AWS_ENDPOINT_URL_S3`.
         above_bytes: bodies larger than this are stored. Smaller ones are sent in the message.
 
     Raises:
-        CaptureError: the prefix is not valid, or boto3 is missing.
+        CaptureError: the prefix is not valid, or the extra is missing.
     """
 
     def __init__(self, prefix: str, *, above_bytes: int = 1024 * 1024) -> None:
@@ -64,24 +66,17 @@ class ClaimStore:
         return Claim(url=url, size=len(body), sha256=digest)
 
 
-def _s3_client() -> Any:
-    try:
-        import boto3  # type: ignore[import-untyped]  # noqa: PLC0415 - an extra
-        from botocore.config import Config  # type: ignore[import-untyped]  # noqa: PLC0415 - an extra
-    except ImportError:
-        raise CaptureError('s3:// needs boto3: in Heimdall\'s folder, run pip install ".[s3]"') from None
-    # Some stores refuse the checksums that boto3 sends by default; the claim has its own.
-    checksums = ("request_checksum_calculation", "response_checksum_validation")
-    config = Config(**{name: os.environ.get(f"AWS_{name.upper()}", "when_required") for name in checksums})
-    return boto3.client("s3", config=config)
+def _s3_client() -> S3Client:
+    if not is_installed():
+        raise CaptureError('s3:// needs the extra s3: in Heimdall\'s folder, run pip install ".[s3]"')
+    return S3Client(_UPLOAD_S)
 
 
-def _put_object(s3: Any, url: str, body: bytes) -> None:
-    bucket, _, key = url.removeprefix(S3).partition("/")
+def _put_object(s3: S3Client, url: str, body: bytes) -> None:
     try:
-        s3.put_object(Bucket=bucket, Key=key, Body=body)
-    except Exception as error:  # boto3 is optional, so its exceptions cannot be named here.
-        raise HeimdallError(f"{url}: the upload failed: {error}") from error
+        s3.put(url, body)
+    except S3Error as error:
+        raise HeimdallError(f"{url}: the upload failed: {error.in_full}") from error
 
 
 def _put_file(path: Path, body: bytes) -> None:

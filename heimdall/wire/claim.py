@@ -6,9 +6,9 @@ size and digest given in the reference, so that a job's input cannot change afte
 
 import re
 from hashlib import sha256
-from typing import Annotated, Final, Self
+from typing import Annotated, Any, Final, Self
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, TypeAdapter, model_validator
+from pydantic import AfterValidator, BaseModel, ConfigDict, Discriminator, Field, Tag, TypeAdapter, model_validator
 
 from heimdall.wire.sigmf import MAX_CHANNELS
 
@@ -19,6 +19,9 @@ MAX_CLAIM_HEADER_BYTES: Final = 32 * 1024
 
 _PATTERN: Final = r"^(?:s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]/|file:///)[^\x00-\x1f\x7f]+$"
 _KNOWN: Final = re.compile(_PATTERN)
+_ONE: Final = "tagged-one"
+_LIST: Final = "tagged-list"
+"""The header's two forms. A fault is reported only for the form that was sent, and its path omits these names."""
 
 
 def _check(url: str) -> str:
@@ -41,7 +44,7 @@ class Claim(BaseModel):
             "only from the locations in its HEIMDALL_CLAIM_SOURCES."
         )
     )
-    size: Annotated[int, Field(ge=1)] | None = Field(
+    size: Annotated[int, Field(ge=0)] | None = Field(
         None,
         description=(
             "Size of the dataset, in bytes. Size and `sha256` may both be omitted if the workers treat the location "
@@ -64,7 +67,21 @@ class Claim(BaseModel):
         return sha256(self.url.encode()).digest() if self.sha256 is None else bytes.fromhex(self.sha256)
 
 
-ClaimHeader = Claim | Annotated[tuple[Claim, ...], Field(min_length=1, max_length=MAX_CHANNELS)]
+def _not_empty(claims: tuple[Claim, ...]) -> tuple[Claim, ...]:
+    """Check what `min_length` would. That also calls a list empty if all of its entries are invalid."""
+    if not claims:
+        raise ValueError("the list is empty: give one claim for each channel")
+    return claims
+
+
+def _form(header: Any) -> str:
+    return _LIST if isinstance(header, list | tuple) else _ONE
+
+
+_ClaimList = Annotated[
+    tuple[Claim, ...], Field(max_length=MAX_CHANNELS, json_schema_extra={"minItems": 1}), AfterValidator(_not_empty)
+]
+ClaimHeader = Annotated[Annotated[Claim, Tag(_ONE)] | Annotated[_ClaimList, Tag(_LIST)], Discriminator(_form)]
 """The value of the `claim` header: one dataset with all channels, or one dataset per channel in order."""
 CLAIM_HEADER: Final[TypeAdapter[ClaimHeader]] = TypeAdapter(ClaimHeader)
 

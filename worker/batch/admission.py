@@ -146,6 +146,11 @@ def job_error(error: Exception, delivery: Delivery) -> JobError:
     return InternalError(f"the worker failed unexpectedly ({type(error).__name__}); its log has the traceback")
 
 
+def explained(error: JobError, delivery: Delivery) -> JobError:
+    """Add to a model's refusal what the fetching of the job's files has to do with it."""
+    return delivery.fetched.explaining(error) if delivery.fetched else error
+
+
 def _with_further_faults(error: JobError, version: ModelVersion, delivery: Delivery) -> JobError:
     if isinstance(error, InternalError):
         return error
@@ -176,7 +181,8 @@ def _read(delivery: Delivery, body: bytes) -> JobDataset:
     if (fetched := delivery.fetched) is None:
         return read_sigmf(delivery.sigmf, body)
     recording = read_sigmf(fetched.sigmf or delivery.sigmf, fetched.dataset)
-    return recording._replace(absent=tuple((receiver, fault.detail) for receiver, fault in fetched.absent))
+    absent = tuple((receiver, fault.detail) for receiver, fault in fetched.absent)
+    return recording._replace(absent=absent, cut=fetched.cut)
 
 
 def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
@@ -197,7 +203,7 @@ def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
         keys = _front_keys(version, recording, body_digest) if rules.caching and spec.cache_enabled else ()
     except Exception as error:
         parsed = AdmittedJob(delivery, spec, version, (), times, body_digest, ())
-        return RefusedJob(delivery, spec.identity, version, job_error(error, delivery), parsed)
+        return RefusedJob(delivery, spec.identity, version, explained(job_error(error, delivery), delivery), parsed)
     return AdmittedJob(delivery, spec, version, items_of(spec, times), times, body_digest, keys)
 
 

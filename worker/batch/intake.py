@@ -113,6 +113,8 @@ class Intake:
         self._claims.close()
 
     def _queue(self, delivery: Delivery) -> None:
+        if delivery.fetch_time:
+            self._metrics.fetched(delivery.fetch_s)
         self._batcher.put(ticket_of(delivery))
 
     async def _run(self, deliveries: Sequence[Delivery], batch: Batch[Delivery]) -> None:

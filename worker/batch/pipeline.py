@@ -25,6 +25,7 @@ import structlog
 
 from heimdall.errors.jobs import CrashesWorker, JobError
 from heimdall.infra.tasks import first_of
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, job_error, refuse
 from worker.batch.answers import (
     Answer,
@@ -173,6 +174,12 @@ class Pipeline:
             self._urgent.executor.progress_at, self._normal.executor.progress_at, self._large_executor.progress_at
         )
 
+    def fewest_receivers(self) -> int:
+        """Return how many receivers a job needs to get a fix from any version that may answer it."""
+        rollout = self._models.current
+        answering = filter(None, (rollout.primary, rollout.canary)) if rollout else ()
+        return max([FEWEST_RECEIVERS, *(version.model.contract.receivers.min_present for version in answering)])
+
     def close(self) -> None:
         """Stop the threads of all pipeline stages."""
         for stage in (self._normal, self._urgent, self._canary):
@@ -225,7 +232,7 @@ class Pipeline:
             elif isinstance(job, RefusedJob):
                 answers.append(refusal_answer(job))
             else:
-                job.times.queue = started - job.delivery.received
+                job.times.queue = started - job.delivery.received - job.delivery.fetch_s
                 jobs.append(job)
         return jobs, answers
 

@@ -5,7 +5,6 @@ import re
 import socket
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
-from importlib.util import find_spec
 from pathlib import Path
 from secrets import token_hex
 from typing import Annotated, Literal, Self
@@ -19,6 +18,7 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
+from heimdall.infra.s3 import client as s3
 from heimdall.wire.validation import faults
 from worker.config.aliases import overriding, specified, variables_of
 from worker.config.provider_options import parse_provider_options
@@ -437,8 +437,8 @@ class Settings(BaseSettings):
 
 def _usable_prefix(text: str) -> str:
     prefix = source_prefix(text)
-    if prefix.startswith("s3://") and find_spec("boto3") is None:
-        raise ValueError('s3:// needs boto3: pip install ".[worker,s3]"')
+    if prefix.startswith("s3://") and not s3.is_installed():
+        raise ValueError('s3:// needs the extra s3: pip install ".[worker,s3]"')
     return prefix
 
 

@@ -13,9 +13,11 @@ from typing import Final
 
 import structlog
 
+from heimdall.infra.s3.client import S3Client
+from heimdall.infra.s3.failures import S3Error
 from heimdall.infra.whole_files import write_whole
 from worker.feedback.kept import JOB_BYTES, KeptJob, dataset_bytes
-from worker.jobs.claim_stores import FILE, S3Store, plain_url
+from worker.jobs.claim_stores import FILE, plain_url
 from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)
@@ -26,6 +28,8 @@ _WITHOUT_TRUTH: Final = 0.8
 The fraction applies to both the memory limit and the daily quota. The remainder is reserved for jobs with ground truth.
 """
 _CLOSE_S: Final = 1.0
+_UPLOAD_S: Final = 120.0
+"""Time limit for writing one object. It allows for a dataset of 64 MiB at 5 Mbit/s."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +57,7 @@ class Keeper:
     def __init__(self, policy: KeepPolicy, metrics: Metrics) -> None:
         self._policy = policy
         self._count = metrics.kept.labels
-        self._s3 = S3Store()
+        self._s3 = S3Client(_UPLOAD_S)
         self._waiting: SimpleQueue[KeptJob | None] = SimpleQueue()
         self._taken_bytes = self._done_bytes = 0  # Each is changed by one thread only.
         self._day, self._day_bytes, self._failing = "", 0, False
@@ -87,7 +91,7 @@ class Keeper:
             except Exception as error:
                 self._count("failed").inc()
                 if not self._failing:  # Once for each outage.
-                    log.warning("keep.failed", to=self._policy.prefix, error=f"{type(error).__name__}: {error}")
+                    log.warning("keep.failed", to=self._policy.prefix, error=_cause(error))
                 self._failing = True
             self._done_bytes += _size(job)
 
@@ -115,12 +119,17 @@ def try_writing(prefix: str) -> None:
     permission to delete.
     """
     if not prefix.startswith(FILE):
-        S3Store().put(f"{prefix}heimdall-doctor", b"")
+        S3Client().put(f"{prefix}heimdall-doctor", b"")
         return
     folder = _path(prefix) / _today()
     existing = next(path for path in (folder, *folder.parents) if path.exists())  # A keeper creates the rest.
     with tempfile.TemporaryFile(dir=existing, buffering=0) as file:
         file.write(b"a full disk still takes an empty file")
+
+
+def _cause(error: Exception) -> str:
+    """Tell the operator why a write failed."""
+    return error.in_full if isinstance(error, S3Error) else f"{type(error).__name__}: {error}"
 
 
 def _today() -> str:

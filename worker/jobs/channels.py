@@ -1,13 +1,14 @@
 """Join one file per receiver into one interleaved dataset, with the metadata that describe it.
 
 The files start together, but separate recorders never stop on the same sample, so their common part is used. A receiver
-without a usable file is taken out of the job. Whether the others are enough is for the model to say.
+whose file is unusable or too short is taken out of the job. Whether the others are enough is for the model to say.
 """
 
 import io
 import math
+import struct
 from collections.abc import Mapping, Sequence
-from statistics import median
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -20,28 +21,31 @@ from heimdall.errors.jobs import (
     JobError,
     MalformedIq,
     MalformedMetadata,
+    NoCommonSignal,
     TooFewSamples,
     TooLarge,
     UnsupportedDatatype,
 )
-from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.datatypes import decode_into
 from heimdall.wire.geo import Receiver
-from heimdall.wire.sigmf import Datatype, DatatypeError
+from heimdall.wire.sigmf import Datatype, DatatypeError, SampleRange
+from worker.jobs.lengths import common_part, short_files
 
-MOST_GROWTH: Final = 4
-"""A joined dataset is at most so many times as large as its files: a sample of 2 bytes may become one of 8."""
 _COMMON: Final = Datatype.parse("cf32_le")
 """The datatype to which files of different types are converted. Models compute in it anyway."""
-_FRAGMENT_SHARE: Final = 0.25
-"""A file below this share of the median length is a fragment: cutting all others to it would cost more than it adds."""
 _LARGEST_SAMPLE: Final = 1e15
 """Unscaled 32-bit codes are far smaller. Text that is read as floats is larger, and its power overflows float32."""
 _RECEIVERS: Final = "heimdall:receivers"
+_WINDOWS: Final = "heimdall:samples"
 _COMPLEX: Final = {4: "cf32", 8: "cf64"}
 """SigMF complex float datatypes, keyed by the size in bytes of one I or Q component."""
 _PAIR: Final = 2
 _HEADERS: Final = {(1, 0): npy.read_array_header_1_0, (2, 0): npy.read_array_header_2_0}
+_HEADER_LENGTH: Final = {1: struct.Struct("<8xH"), 2: struct.Struct("<8xI")}
+"""The start of a `.npy` file, up to the length of its header, by the format's major version."""
+_LONGEST_HEADER: Final = 16 * 1024
+"""More than NumPy accepts."""
+_CACHED_HEADERS: Final = 64
 
 
 class Fetched(NamedTuple):
@@ -50,22 +54,57 @@ class Fetched(NamedTuple):
     Attributes:
         sigmf: the metadata of `dataset`, if the job's own header does not describe it.
         absent: the id of each receiver that has no channel in it, and why.
+        cut: a sentence that says how far the files were cut, if that was more than recorders usually differ.
     """
 
     dataset: bytes
     sigmf: bytes | None = None
     absent: tuple[tuple[str, JobError], ...] = ()
+    cut: str | None = None
+
+    def explaining(self, error: JobError) -> JobError:
+        """Add to an error that the files were cut, if that may have caused it."""
+        if self.cut and isinstance(error, NoCommonSignal | TooFewSamples):
+            return error.joined([TooFewSamples(self.cut)])
+        return error
 
 
 class _Channel(NamedTuple):
     """One file's samples, as opaque values of fixed size."""
 
     datatype: Datatype
-    samples: NDArray[np.void]
+    samples: NDArray[Any]
 
 
-def joined(files: Sequence[bytes | JobError], urls: Sequence[str], sigmf: str, max_bytes: int) -> Fetched:
-    """Interleave the common part of single-channel files.
+class Channels(NamedTuple):
+    """The part of a job's files that is used.
+
+    Attributes:
+        length: the number of samples that is taken from each.
+        datatype: the type of the joined dataset.
+        description: the result, without its dataset.
+    """
+
+    used: Sequence[_Channel]
+    length: int
+    datatype: Datatype
+    description: Fetched
+
+    @property
+    def size(self) -> int:
+        """The size of the joined dataset, in bytes."""
+        return self.length * len(self.used) * self.datatype.sample_bytes
+
+    def joined(self) -> Fetched:
+        """Interleave the channels."""
+        columns = [_as_type(channel, self.length, self.datatype) for channel in self.used]
+        return self.description._replace(dataset=np.stack(columns, axis=1).tobytes())
+
+
+def choose_channels(
+    files: Sequence[memoryview | JobError], urls: Sequence[str], sigmf: str, max_bytes: int, fewest: int
+) -> Channels:
+    """Decide which single-channel files are used, and how much of them. No samples are copied.
 
     Args:
         files: for each channel, its file or why it has none. A file is raw samples of the metadata's datatype, or a
@@ -73,30 +112,48 @@ def joined(files: Sequence[bytes | JobError], urls: Sequence[str], sigmf: str, m
         urls: the URLs of the files, for error messages.
         sigmf: the job's header `sigmf`.
         max_bytes: the maximum size of the dataset.
+        fewest: the number of receivers that a fix needs.
 
     Raises:
         MalformedMetadata: the metadata have no datatype, or another number of channels.
         UnsupportedDatatype: the datatype is real-valued or unknown.
         TooLarge: the dataset would exceed `max_bytes`.
+        TooFewSamples: too few files reach one of the job's windows.
         JobError: the first file's fault, if no file is usable, or if the metadata do not name the receivers.
     """
     metadata, declared = _metadata(sigmf, len(files))
+    info = metadata["global"]
     read = [_channel_or_fault(file, url, declared) for file, url in zip(files, urls, strict=True)]
     faults = {index: each for index, each in enumerate(read) if isinstance(each, JobError)}
     channels = {index: each for index, each in enumerate(read) if isinstance(each, _Channel)}
-    info = metadata["global"]
-    ids = _receiver_ids(info, len(files))
+    lengths = {index: channel.samples.size for index, channel in channels.items()}
+    windows = _windows(info)
+    short = short_files(lengths, urls, windows, fewest)
+    ids = _receiver_ids(info, len(files)) if faults or short else []
     if faults and not (channels and ids):
         raise next(iter(faults.values()))
     if ids:
-        faults |= _fragments(channels, urls)
-    datatype, dataset = _interleaved([each for index, each in channels.items() if index not in faults], max_bytes)
-    if not faults and datatype == declared:
-        return Fetched(dataset)
-    info["core:datatype"], info["core:num_channels"] = datatype.name, len(files) - len(faults)
+        faults |= short
+    lengths = {index: length for index, length in lengths.items() if index not in faults}
+    common = common_part(lengths, urls, windows)
+    used = [channels[index] for index in lengths]
+    datatypes = {channel.datatype for channel in used}
+    datatype = datatypes.pop() if len(datatypes) == 1 else _COMMON
+
+    changes: dict[str, Any] = {} if datatype == declared else {"core:datatype": datatype.name}
     if faults:
-        info[_RECEIVERS] = [receiver for index, receiver in enumerate(info[_RECEIVERS]) if index not in faults]
-    return Fetched(dataset, _encoded(metadata), tuple((ids[index], faults[index]) for index in sorted(faults)))
+        changes |= {"core:num_channels": len(used), _RECEIVERS: [info[_RECEIVERS][index] for index in lengths]}
+    if common.windows != windows:
+        changes[_WINDOWS] = [window.model_dump() for window in common.windows]
+    changed = _encoded(metadata | {"global": info | changes}) if changes else None
+    absent = tuple((ids[index], faults[index]) for index in sorted(faults))
+    chosen = Channels(used, common.length, datatype, Fetched(b"", changed, absent, common.cut))
+    if chosen.size > max_bytes:
+        raise TooLarge(
+            f"the files differ in type, and have {chosen.size} bytes as {datatype.name}; the limit is {max_bytes}: "
+            "write them all in one type, or raise HEIMDALL_CLAIM_MAX_BYTES"
+        )
+    return chosen
 
 
 def _metadata(sigmf: str, files: int) -> tuple[dict[str, Any], Datatype]:
@@ -134,48 +191,37 @@ def _receiver_ids(info: Mapping[str, Any], channels: int) -> list[str]:
     return [receiver.id for receiver in receivers] if len(receivers) == channels else []
 
 
-def _fragments(channels: Mapping[int, _Channel], urls: Sequence[str]) -> dict[int, JobError]:
-    """Return the faults of files that are far shorter than the others, unless a fix needs them."""
-    usual = median(channel.samples.size for channel in channels.values())
-    fragments: dict[int, JobError] = {
-        index: TooFewSamples(f"{urls[index]} has only {channel.samples.size} samples, while others have {usual:.0f}")
-        for index, channel in channels.items()
-        if channel.samples.size < _FRAGMENT_SHARE * usual
-    }
-    return fragments if len(channels) - len(fragments) >= FEWEST_RECEIVERS else {}
+def _windows(info: Mapping[str, Any]) -> list[SampleRange]:
+    """Return the job's windows, or nothing if it has no valid ones."""
+    try:
+        return [SampleRange.model_validate(window) for window in info[_WINDOWS]]
+    except KeyError, TypeError, ValidationError:  # What is wrong is reported when the job is read.
+        return []
 
 
-def _interleaved(channels: Sequence[_Channel], max_bytes: int) -> tuple[Datatype, bytes]:
-    length = min(channel.samples.size for channel in channels)
-    datatypes = {channel.datatype for channel in channels}
-    datatype = datatypes.pop() if len(datatypes) == 1 else _COMMON
-    if (size := length * len(channels) * datatype.sample_bytes) > max_bytes:
-        raise TooLarge(
-            f"the files differ in type, and have {size} bytes as {datatype.name}; the limit is {max_bytes}: write "
-            "them all in one type, or raise HEIMDALL_CLAIM_MAX_BYTES"
-        )
-    return datatype, np.stack([_as_type(channel, length, datatype) for channel in channels], axis=1).tobytes()
-
-
-def _as_type(channel: _Channel, length: int, datatype: Datatype) -> NDArray[np.void]:
+def _as_type(channel: _Channel, length: int, datatype: Datatype) -> NDArray[Any]:
     """Return a channel's first samples in its own datatype, or else in `_COMMON`."""
     samples = channel.samples[:length]
     if channel.datatype == datatype:
         return samples
     decoded = np.empty((1, length), np.complex64)
     decode_into(decoded, samples.tobytes(), channel.datatype, 1, [0])
-    return np.frombuffer(decoded.astype("<c8", copy=False).data, np.dtype((np.void, datatype.sample_bytes)))
+    return _opaque(decoded.astype("<c8", copy=False).data, datatype)
 
 
-def _channel_or_fault(file: bytes | JobError, url: str, declared: Datatype) -> _Channel | JobError:
+def _opaque(dataset: memoryview, datatype: Datatype) -> NDArray[Any]:
+    return np.frombuffer(dataset, np.dtype((np.void, datatype.sample_bytes)))
+
+
+def _channel_or_fault(file: memoryview | JobError, url: str, declared: Datatype) -> _Channel | JobError:
     try:
         return file if isinstance(file, JobError) else _channel(file, url, declared)
     except MalformedIq as error:
         return error.detach_traceback()
 
 
-def _channel(dataset: bytes, url: str, datatype: Datatype) -> _Channel:
-    if dataset.startswith(npy.MAGIC_PREFIX):
+def _channel(dataset: memoryview, url: str, datatype: Datatype) -> _Channel:
+    if dataset[: len(npy.MAGIC_PREFIX)] == npy.MAGIC_PREFIX:
         name, dataset = _array(dataset, url)
         datatype = Datatype.parse(name)
     if not dataset:
@@ -188,20 +234,21 @@ def _channel(dataset: bytes, url: str, datatype: Datatype) -> _Channel:
         values = np.frombuffer(dataset, datatype.numpy_name)
         if _LARGEST_SAMPLE < (peak := max(values.max(), -values.min())) < math.inf:
             raise MalformedIq(f"{url} has values up to {peak:.0e}, so it does not hold samples of {datatype.name}")
-    return _Channel(datatype, np.frombuffer(dataset, np.dtype((np.void, datatype.sample_bytes))))
+    return _Channel(datatype, _opaque(dataset, datatype))
 
 
-def _array(dataset: bytes, url: str) -> tuple[str, bytes]:
+def _array(dataset: memoryview, url: str) -> tuple[str, memoryview]:
     """Return the SigMF datatype and sample bytes of a `.npy` file.
 
     The file's header is untrusted, so no memory is allocated based on it.
     """
-    file = io.BytesIO(dataset)
     try:
-        shape, fortran_order, dtype = _HEADERS[npy.read_magic(file)](file)
+        prefix = _HEADER_LENGTH[dataset[len(npy.MAGIC_PREFIX)]]
+        start = prefix.size + min(prefix.unpack_from(dataset)[0], _LONGEST_HEADER)
+        shape, fortran_order, dtype = _array_header(dataset[:start].tobytes())
     except Exception as error:  # numpy parses the header as Python, which may raise almost anything.
         raise MalformedIq(f"{url} is not a readable numpy array: {error}"[:300]) from None
-    samples = dataset[file.tell() :]
+    samples = dataset[start:]
     name = _name(dtype, shape)
     if name is None or (fortran_order and len(shape) > 1):
         raise MalformedIq(
@@ -210,6 +257,13 @@ def _array(dataset: bytes, url: str) -> tuple[str, bytes]:
     if math.prod(shape) * dtype.itemsize != len(samples):
         raise MalformedIq(f"{url} has {len(samples)} bytes of samples, but its header says {shape} of {dtype}")
     return name, samples
+
+
+@lru_cache(_CACHED_HEADERS)
+def _array_header(header: bytes) -> tuple[tuple[int, ...], bool, np.dtype[Any]]:
+    """Parse a `.npy` header. That takes longer than copying a usual file, and most files have the same header."""
+    file = io.BytesIO(header)
+    return _HEADERS[npy.read_magic(file)](file)
 
 
 def _name(dtype: np.dtype[Any], shape: tuple[int, ...]) -> str | None:

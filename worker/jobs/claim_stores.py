@@ -1,40 +1,41 @@
 """Read datasets that jobs refer to by URL (claim-check pattern), from allowed locations only.
 
 The URL is untrusted, so it is first compared with the operator's allow-list. A file is then opened one folder at a time
-without following symbolic links, and an S3 object is fetched by its exact key. If a dataset does not match its claim,
-the error reveals nothing about its content, because the publisher may have guessed another publisher's URL.
-
-All calls block, so run them in a thread.
+without following symbolic links, and an S3 object is fetched by its exact key.
 """
 
+import asyncio
 import errno
-import hashlib
 import os
 import re
 import stat
-import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass
-from threading import Lock
-from typing import Any, Final, Protocol
+from functools import partial
+from threading import Event
+from typing import Final, Protocol
 from urllib.parse import unquote
 
-from heimdall.errors.jobs import ClaimMismatch, ClaimMissing, ClaimRefused, ClaimUnavailable
+from heimdall.errors.jobs import ClaimMissing, ClaimRefused, ClaimUnavailable, JobError
+from heimdall.infra.s3.client import S3, Opened, S3Client
+from heimdall.infra.s3.failures import S3Error
 from heimdall.wire.claim import Claim
 
-CHUNK_BYTES: Final = 256 * 1024
-CONNECT_TIMEOUT_S: Final = 5.0
-READ_TIMEOUT_S: Final = 5.0
-ATTEMPTS: Final = 3
-FILES_AT_ONCE: Final = 16
-S3: Final = "s3://"
 FILE: Final = "file://"
 
-_NOT_THERE: Final = frozenset({"NoSuchKey", "NoSuchBucket", "AccessDenied", "403", "404"})
+_CHUNK_BYTES: Final = 256 * 1024
+"""A file is read in pieces of this size, so that its thread notices when the job has given up."""
+_THREADS_PER_FOLDER: Final = 16
+"""Enough for the files of two usual jobs, on a network file system where each call waits for a reply."""
+_SET_UP_S: Final = 20.0
+"""Time limit for loading the S3 libraries and getting the first credentials."""
+_NOT_THERE: Final = frozenset({"NoSuchKey", "NoSuchBucket", "AccessDenied"})
 """S3 error codes that are treated as a missing object.
 
-S3 returns 403 for a missing key if the user lacks permission to list the bucket.
+S3 denies access to a missing key if the user lacks permission to list the bucket. A status without a code comes from
+something else, such as a proxy, and says nothing about the object.
 """
 _MISSING: Final = "does not exist, or this worker lacks the permission to read it"
 _SOURCE: Final = re.compile(r"s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](?:/[^\x00-\x1f\x7f]*)?|file:///[^\x00-\x1f\x7f]+")
@@ -44,18 +45,20 @@ _PLAIN_USER: Final = re.compile(r"(?!\.{1,2}$)[A-Za-z0-9._@+-]+")
 _NO_SEGMENTS: Final = ("", ".", "..")
 
 
-Chunks = Iterator[bytes]
-
-
 class Store(Protocol):
-    """Interface of a storage backend from which external datasets are read."""
+    """Interface of a storage backend from which external datasets are read.
 
-    def opened(self, url: str) -> AbstractContextManager[tuple[int, Chunks]]:
-        """Open a dataset, and yield its size and an iterator over its bytes in chunks.
+    Its methods, and the reading of what they open, raise `ClaimRefused`, `ClaimMissing` or `ClaimUnavailable`.
+    """
 
-        Raises:
-            ClaimRefused, ClaimMissing, ClaimUnavailable: it cannot be read; the message says why.
-        """
+    async def prepare(self, url: str) -> None:
+        """Do the set-up that the first dataset of a location needs. It is not part of any job's timeout."""
+
+    async def open(self, url: str) -> Opened:
+        """Return a dataset's size, and a way to read it."""
+
+    def close(self) -> None:
+        """Stop the backend's threads."""
 
 
 def plain_url(url: str) -> str:
@@ -71,28 +74,63 @@ class FileStore:
     """
 
     def __init__(self, folders: Sequence[str]) -> None:
-        self._folders = tuple(folders)
+        # Each folder has its own threads, because a mount that hangs keeps them.
+        self._threads = {folder: ThreadPoolExecutor(_THREADS_PER_FOLDER, "claimed-files") for folder in folders}
 
-    @contextmanager
-    def opened(self, url: str) -> Iterator[tuple[int, Chunks]]:
-        """Open a file, and yield its size and an iterator over its bytes in chunks."""
+    async def prepare(self, url: str) -> None:
+        """Do nothing: a folder needs no set-up."""
+
+    async def open(self, url: str) -> Opened:
+        """Return a file's size, and a way to read it."""
         path = plain_url(url).removeprefix(FILE)
-        folder = max((allowed for allowed in self._folders if path.startswith(allowed)), key=len)
+        folder = max((allowed for allowed in self._threads if path.startswith(allowed)), key=len)
+        size = await asyncio.wrap_future(self._threads[folder].submit(_file_size, url, folder))
+        return Opened(size, partial(self._read, url, folder, size))
+
+    def close(self) -> None:
+        """Stop the threads."""
+        for threads in self._threads.values():
+            threads.shutdown(wait=False, cancel_futures=True)
+
+    async def _read(self, url: str, folder: str, size: int) -> memoryview:
+        abandoned = Event()
         try:
-            root = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-        except OSError as error:
-            raise _file_error(url, error, is_root=True) from None
+            return await asyncio.wrap_future(self._threads[folder].submit(_file_content, url, folder, size, abandoned))
+        finally:
+            abandoned.set()
+
+
+def _file_size(url: str, folder: str) -> int:
+    with _regular_file(url, folder) as descriptor:
+        return os.fstat(descriptor).st_size
+
+
+def _file_content(url: str, folder: str, size: int, abandoned: Event) -> memoryview:
+    """Read a file. If it has grown, stop soon after `size` bytes."""
+    content = bytearray()
+    with _regular_file(url, folder) as descriptor:
+        while len(content) <= size and not abandoned.is_set() and (chunk := os.read(descriptor, _CHUNK_BYTES)):
+            content += chunk
+    return memoryview(content)
+
+
+@contextmanager
+def _regular_file(url: str, folder: str) -> Iterator[int]:
+    """Open a file inside an allowed folder, and yield its descriptor. Errors of the system become those of a job."""
+    try:
+        root = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError as error:
+        raise _file_error(url, error, is_root=True) from None
+    try:
+        descriptor = _open_below(root, plain_url(url).removeprefix(FILE + folder).split("/"))
         try:
-            descriptor = _open_below(root, path.removeprefix(folder).split("/"))
-        except OSError as error:
-            raise _file_error(url, error) from None
-        try:
-            state = os.fstat(descriptor)
-            if not stat.S_ISREG(state.st_mode):
+            if not stat.S_ISREG(os.fstat(descriptor).st_mode):
                 raise ClaimRefused(f"{url} is not a regular file")
-            yield state.st_size, _chunks(url, descriptor)
+            yield descriptor
         finally:
             os.close(descriptor)
+    except OSError as error:
+        raise _file_error(url, error) from None
 
 
 def _open_below(folder: int, parts: Sequence[str]) -> int:
@@ -109,15 +147,7 @@ def _open_below(folder: int, parts: Sequence[str]) -> int:
     return at
 
 
-def _chunks(url: str, descriptor: int) -> Chunks:
-    try:
-        while chunk := os.read(descriptor, CHUNK_BYTES):
-            yield chunk
-    except OSError as error:
-        raise _file_error(url, error) from None
-
-
-def _file_error(url: str, error: OSError, *, is_root: bool = False) -> Exception:
+def _file_error(url: str, error: OSError, *, is_root: bool = False) -> JobError:
     if error.errno in (errno.ELOOP, errno.ENOTDIR):
         return ClaimRefused(f"{url} has a symbolic link in its path, or a file in place of a folder")
     if error.errno in (errno.ENOENT, errno.EACCES, errno.EPERM, errno.ENAMETOOLONG):
@@ -126,64 +156,45 @@ def _file_error(url: str, error: OSError, *, is_root: bool = False) -> Exception
 
 
 class S3Store:
-    """Reads and writes S3 objects. boto3 takes the credentials, region and endpoint from the environment."""
+    """Reads datasets from S3."""
 
     def __init__(self) -> None:
-        self._lock = Lock()
-        self._client: Any = None
+        self._client = S3Client()
 
-    @contextmanager
-    def opened(self, url: str) -> Iterator[tuple[int, Chunks]]:
-        """Open an S3 object, and yield its size and an iterator over its bytes in chunks."""
-        bucket, _, key = url.removeprefix(S3).partition("/")
+    async def prepare(self, url: str) -> None:
+        """Load the client for an object's bucket."""
+        if self._client.is_prepared(url):
+            return
         try:
-            answer = self._connected().get_object(Bucket=bucket, Key=key)
-        except Exception as error:
-            raise _s3_error(url, error) from None
-        with closing(answer["Body"]) as body:
-            yield answer["ContentLength"], _pieces(url, body)
+            await asyncio.wait_for(self._client.prepare(url), _SET_UP_S)
+        except TimeoutError:
+            raise ClaimUnavailable(f"{url}: the worker got no AWS credentials within {_SET_UP_S:g} s") from None
+        except S3Error as error:
+            raise _s3_error(url, error) from error
 
-    def put(self, url: str, content: bytes) -> None:
-        """Write an object. Raises boto3's errors."""
-        bucket, _, key = url.removeprefix(S3).partition("/")
-        self._connected().put_object(Bucket=bucket, Key=key, Body=content)
+    async def open(self, url: str) -> Opened:
+        """Request an object, and return its size and a way to read it."""
+        try:
+            opened = await self._client.open(url)
+        except S3Error as error:
+            raise _s3_error(url, error) from error
+        return Opened(opened.size, partial(_object_content, url, opened))
 
-    def _connected(self) -> Any:
-        with self._lock:  # Create it once, because boto3 reads its service descriptions from files.
-            if self._client is None:
-                self._client = _s3_client()
-            return self._client
-
-
-def _s3_client() -> Any:
-    import boto3  # type: ignore[import-untyped]  # noqa: PLC0415 - an optional dependency; the settings have checked it
-    from botocore.config import Config  # type: ignore[import-untyped]  # noqa: PLC0415
-
-    config = Config(
-        connect_timeout=CONNECT_TIMEOUT_S,
-        read_timeout=READ_TIMEOUT_S,
-        retries={"total_max_attempts": ATTEMPTS, "mode": "standard"},
-        max_pool_connections=FILES_AT_ONCE,
-        # Some S3 stores refuse boto3's default checksums, and a claim has its own digest.
-        request_checksum_calculation=os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required").lower(),
-        response_checksum_validation=os.environ.get("AWS_RESPONSE_CHECKSUM_VALIDATION", "when_required").lower(),
-    )
-    return boto3.session.Session().client("s3", config=config)
+    def close(self) -> None:
+        """Do nothing: the client's threads belong to the process."""
 
 
-def _pieces(url: str, body: Any) -> Chunks:
+async def _object_content(url: str, opened: Opened) -> memoryview:
     try:
-        yield from body.iter_chunks(CHUNK_BYTES)
-    except Exception as error:
-        raise _s3_error(url, error) from None
+        return await opened.read()
+    except S3Error as error:
+        raise _s3_error(url, error) from error
 
 
-def _s3_error(url: str, error: Exception) -> Exception:
-    response = getattr(error, "response", None)
-    code = str(response["Error"].get("Code", "")) if isinstance(response, dict) and "Error" in response else ""
-    if code in _NOT_THERE:
-        return ClaimMissing(f"{url} {_MISSING} ({code})", is_store_missing=code == "NoSuchBucket")
-    return ClaimUnavailable(f"{url}: the store failed: {type(error).__name__} {error}"[:500])
+def _s3_error(url: str, error: S3Error) -> JobError:
+    if error.code in _NOT_THERE:
+        return ClaimMissing(f"{url} {_MISSING} ({error.code})", is_store_missing=error.code == "NoSuchBucket")
+    return ClaimUnavailable(f"{url}: the store failed: {error}")
 
 
 def source_prefix(text: str) -> str:
@@ -226,30 +237,21 @@ class ClaimStores:
             tuple(plain_url(source_prefix(source)) for source in immutable),
         )
 
-    def check_claim(self, claim: Claim, user: str | None) -> None:
-        """Check that a dataset reference has an allowed URL, a size and a digest.
+    def check_claim(self, claim: Claim, user: str | None) -> Store:
+        """Check that a dataset reference has an allowed URL, a size and a digest, and return its storage backend.
 
         The size and digest are optional for locations that are configured as immutable.
 
         Raises:
             ClaimRefused: the reference is not allowed, or size and digest are missing.
         """
-        self.check(claim.url, user)
+        store = self.check(claim.url, user)
         if claim.size is None and not plain_url(claim.url).startswith(_of_user(self.immutable, user)):
             raise ClaimRefused(
                 f"{claim.url:.200}: the claim needs size and sha256, because this location is not in the worker's "
                 "HEIMDALL_CLAIM_IMMUTABLE_SOURCES"
             )
-
-    def sized(self, claim: Claim, user: str | None) -> Claim:
-        """Return a dataset reference with its size filled in, querying the store if necessary.
-
-        Raises the same errors as `read`.
-        """
-        if claim.size is not None:
-            return claim
-        with self.check(claim.url, user).opened(claim.url) as (size, _):
-            return claim.model_copy(update={"size": size})
+        return store
 
     def check(self, url: str, user: str | None) -> Store:
         """Check a URL against the allow-list and return its storage backend, without any I/O.
@@ -271,21 +273,10 @@ class ClaimStores:
             )
         return self.stores[scheme]
 
-    def read(self, claim: Claim, user: str | None, ends: float) -> bytes:
-        """Read a dataset that a job refers to by URL, and verify its size and digest.
-
-        Args:
-            claim: the claim, whose size must be set and already checked against the limit.
-            user: the publisher as validated by the broker, or None if unknown.
-            ends: deadline on the monotonic clock, in seconds.
-
-        Raises:
-            ClaimRefused, ClaimMissing, ClaimMismatch, ClaimUnavailable: it cannot be read; the message says why.
-        """
-        with self.check(claim.url, user).opened(claim.url) as (size, chunks):
-            if size != claim.size:
-                raise _mismatch(claim)
-            return _verified(claim, size, chunks, ends)
+    def close(self) -> None:
+        """Stop the threads of the backends."""
+        for store in self.stores.values():
+            store.close()
 
 
 def _of_user(prefixes: Sequence[str], user: str | None) -> tuple[str, ...]:
@@ -296,28 +287,3 @@ def _of_user(prefixes: Sequence[str], user: str | None) -> tuple[str, ...]:
     """
     known = user is not None and _PLAIN_USER.fullmatch(user) is not None
     return tuple(prefix.replace(USER, user or "") for prefix in prefixes if known or f"/{USER}/" not in prefix)
-
-
-def _verified(claim: Claim, size: int, chunks: Chunks, ends: float) -> bytes:
-    digest, body = hashlib.sha256(), bytearray()
-    for chunk in chunks:
-        if time.monotonic() > ends:
-            raise ClaimUnavailable(
-                f"{claim.url} arrived too slowly: only {len(body)} of {size} bytes came before the timeout"
-            )
-        digest.update(chunk)
-        body += chunk
-        if len(body) > size:
-            break
-    if len(body) != claim.size or claim.sha256 not in (None, digest.hexdigest()):
-        raise _mismatch(claim)
-    return bytes(body)
-
-
-def _mismatch(claim: Claim) -> ClaimMismatch:
-    """Build the error for a dataset whose size or digest differs from what the job declared.
-
-    A wrong size and a wrong digest give the same message, so that a publisher cannot discover either by guessing.
-    """
-    known = f" with the SHA-256 {claim.sha256}" if claim.sha256 else ""
-    return ClaimMismatch(f"{claim.url} does not match its claim of {claim.size} bytes{known}")

@@ -11,12 +11,13 @@ job, because a later attempt may get all the files, and so a better fix.
 """
 
 import asyncio
+import resource
 import time
-from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import structlog
 
@@ -29,24 +30,26 @@ from heimdall.errors.jobs import (
     MalformedEnvelope,
     TooLarge,
 )
-from heimdall.infra.tasks import shield
+from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.claim import Claim, ClaimHeader, claims_of
 from heimdall.wire.job import SIGMF_CONTENT_TYPE
 from heimdall.wire.problems import ProblemError
-from worker.jobs.channels import MOST_GROWTH, Fetched, joined
-from worker.jobs.claim_stores import FILES_AT_ONCE, ClaimStores
-from worker.jobs.delivery import Delivery
+from heimdall.wire.sigmf import MAX_CHANNELS
+from worker.jobs.channels import Fetched, choose_channels
+from worker.jobs.claim_memory import ClaimMemory
+from worker.jobs.claim_stores import ClaimStores
+from worker.jobs.delivery import Delivery, FetchTime
+from worker.jobs.downloads import Download, Downloads, computed
 from worker.jobs.memory_budget import MemoryBudget
 
 log = structlog.get_logger(__name__)
 
-FETCHES_AT_ONCE: Final = 4
-_MARGIN_S: Final = 1.0
-"""Seconds by which the event loop's timeout for a dataset download exceeds the download thread's own timeout.
-
-The thread should time out first, because its error message is more precise. The event loop's timeout is still needed,
-since the thread cannot time out while it is blocked in a storage call.
-"""
+FETCHES_AT_ONCE: Final = 16
+"""Jobs that have their turn at the stores. More would only open more connections: at 50 ms each, these make 320/s."""
+TURN_S: Final = 0.25
+"""After this time, a fetch goes on without its turn, so that slow ones do not keep the others waiting."""
+OPEN_WAIT_S: Final = 5.0
+"""How long a job's requests stay open while it waits for memory. Stores drop replies that nobody reads."""
 
 
 class Claims:
@@ -56,22 +59,34 @@ class Claims:
         stores: the allow-list.
         max_bytes: maximum size of a job's datasets.
         memory_bytes: memory for the datasets of all jobs that are held.
-        timeout_s: time limit for a fetch.
+        timeout_s: time limit for a fetch. Waiting for a turn or for memory does not count.
+        fewest_receivers: returns the number of receivers that the serving models need.
     """
 
-    def __init__(self, stores: ClaimStores, *, max_bytes: int, memory_bytes: int, timeout_s: float) -> None:
+    def __init__(
+        self,
+        stores: ClaimStores,
+        *,
+        max_bytes: int,
+        memory_bytes: int,
+        timeout_s: float,
+        fewest_receivers: Callable[[], int] = lambda: FEWEST_RECEIVERS,
+    ) -> None:
         self._stores = stores
         self._max_bytes = max_bytes
         self._timeout_s = timeout_s
-        self._budget = MemoryBudget(memory_bytes)
-        self._threads = ThreadPoolExecutor(FETCHES_AT_ONCE, thread_name_prefix="claims")
-        self._files = ThreadPoolExecutor(FILES_AT_ONCE, thread_name_prefix="claimed-files")
-        self._thread_free = asyncio.Semaphore(FETCHES_AT_ONCE)
+        self._fewest_receivers = fewest_receivers
+        self._memory = ClaimMemory(memory_bytes)
+        self._reservations: dict[int, ExitStack] = {}
+        """The memory of each fetched job, by the identity of its message."""
+        self._descriptors = MemoryBudget(_most_open_files())
+        self._turns = asyncio.Semaphore(FETCHES_AT_ONCE)
         self._tasks: dict[asyncio.Task[None], Delivery] = {}
         self.progress_at = time.monotonic()
         """Monotonic time of the last progress in fetching, for the liveness check.
 
-        It is updated when a store replies, when a fetch ends, and when a fetch starts after an idle period.
+        It is updated when a job's turn at the stores begins, when a fetch ends, and when a fetch starts after an idle
+        period.
         """
 
     def take(self, delivery: Delivery, put: Callable[[Delivery], None]) -> None:
@@ -106,111 +121,94 @@ class Claims:
 
     def close(self) -> None:
         """Stop the threads that fetch external datasets."""
-        for threads in (self._threads, self._files):
-            threads.shutdown(wait=False, cancel_futures=True)
+        self._stores.close()
 
     def forget(self, deliveries: Iterable[Delivery]) -> None:
         """Release the memory reserved for these jobs' datasets, once the worker is done with the jobs."""
-        if self._budget.used:
-            self._budget.give(sum(len(delivery.fetched.dataset) for delivery in deliveries if delivery.fetched))
+        if self._reservations:
+            for delivery in deliveries:
+                if reservation := self._reservations.pop(id(delivery.message), None):
+                    reservation.close()
 
     async def _redeem(self, delivery: Delivery, header: ClaimHeader, put: Callable[[Delivery], None]) -> None:
+        downloads, fetched, failure = Downloads(self._timeout_s), None, None
         try:
-            delivery = replace(delivery, fetched=await self._fetch(delivery, header))
+            with ExitStack() as reservation:
+                fetched = await self._fetch(delivery, header, downloads, reservation)
+                self._reservations[id(delivery.message)] = reservation.pop_all()
         except JobError as error:
-            delivery = replace(delivery, error=error.detach_traceback())
+            failure = error.detach_traceback()
         except Exception as error:
             log.exception("job.internal_error", job_id=delivery.job_id)
-            bug = InternalError(f"fetching the body failed unexpectedly ({type(error).__name__})")
-            delivery = replace(delivery, error=bug)
-        self.progress_at = time.monotonic()
-        put(delivery)
-
-    async def _fetch(self, delivery: Delivery, header: ClaimHeader) -> Fetched:
-        """Fetch a job's dataset. Its size stays reserved in the memory budget until `forget` is called."""
-        claims = claims_of(header)
-        self._check(delivery, claims)
-        found: Sequence[Claim | JobError] = claims
-        if any(claim.size is None for claim in claims):
-            found = await self._in_thread(delivery, claims, partial(self._sized, claims, delivery.publisher))
-        size, kept = self._size(found), 0
-        if not isinstance(header, Claim):
-            size = min(MOST_GROWTH * size, self._max_bytes)
-        await self._budget.take(size)
-        try:
-            fetched = await self._in_thread(delivery, claims, partial(self._read, delivery, header, found))
-            kept = len(fetched.dataset)
+            failure = InternalError(f"fetching the body failed unexpectedly ({type(error).__name__})")
         finally:
-            self._budget.give(size - kept)
-        return fetched
-
-    async def _in_thread[Value](
-        self, delivery: Delivery, claims: Sequence[Claim], ask: Callable[[float], Value]
-    ) -> Value:
-        """Run a blocking file or S3 call in a thread, with a timeout that starts once a thread is free.
-
-        Args:
-            ask: called with the time at which to give up, monotonic seconds.
-        """
-        await self._thread_free.acquire()
-        if not delivery.held:
-            self._thread_free.release()
-            raise ClaimUnavailable(f"{claims[0].url} was not fetched, because the connection to the broker was lost")
-        ends = time.monotonic() + self._timeout_s
-        reading = asyncio.get_running_loop().run_in_executor(self._threads, ask, ends)
-        reading.add_done_callback(self._end_read)
-        try:
-            async with asyncio.timeout(self._timeout_s + _MARGIN_S):
-                # Shielded, because the thread stays busy until its call to the store returns.
-                return await shield(reading)
-        except TimeoutError:
-            raise ClaimUnavailable(f"{claims[0].url} was not fetched within {self._timeout_s:g} s") from None
-
-    def _sized(self, claims: Sequence[Claim], user: str | None, _: float) -> list[Claim | JobError]:
-        return self._for_each(claims, lambda claim: self._stores.sized(claim, user))
-
-    def _read(self, delivery: Delivery, header: ClaimHeader, found: Sequence[Claim | JobError], ends: float) -> Fetched:
-        files = self._for_each(found, lambda claim: self._stores.read(claim, delivery.publisher, ends))
-        if not isinstance(header, Claim):
-            return joined(files, [claim.url for claim in header], delivery.headers.sigmf or "", self._max_bytes)
-        if isinstance(files[0], JobError):
-            raise files[0]
-        return Fetched(files[0])
-
-    def _for_each[Value](
-        self, claims: Sequence[Claim | JobError], ask: Callable[[Claim], Value]
-    ) -> list[Value | JobError]:
-        """Ask the stores about all files at once. A missing file's error takes its place, and any other is raised."""
-
-        def unless_missing(claim: Claim | JobError) -> Value | JobError:
-            try:
-                return claim if isinstance(claim, JobError) else ask(claim)
-            except ClaimMissing as error:
-                if error.is_store_missing:
-                    raise
-                return error.detach_traceback()
-
-        return list(self._files.map(unless_missing, claims))
-
-    def _end_read(self, _: asyncio.Future[Any]) -> None:
-        self._thread_free.release()
+            downloads.hang_up()
         self.progress_at = time.monotonic()
+        fetch_time = FetchTime(downloads.spent_s, self.progress_at) if downloads.spent_s else None
+        put(replace(delivery, fetched=fetched, error=failure, fetch_time=fetch_time))
 
-    def _check(self, delivery: Delivery, claims: Sequence[Claim]) -> None:
-        """Validate a job's dataset references as far as possible without contacting the store."""
+    async def _fetch(
+        self, delivery: Delivery, header: ClaimHeader, downloads: Downloads, reservation: ExitStack
+    ) -> Fetched:
+        """Fetch a job's dataset, and add the memory that it needs to `reservation`."""
+        self._check_envelope(delivery)
+        claims = claims_of(header)
+        downloads.files = [Download(claim, self._stores.check_claim(claim, delivery.publisher)) for claim in claims]
+        self._check_size(downloads.size)
+        await downloads.prepare()
+        async with self._descriptors.reserved(len(claims)):
+            files = await self._download(delivery, downloads, reservation)
+        if isinstance(header, Claim):
+            if isinstance(files[0], JobError):
+                raise files[0]
+            return Fetched(await computed(files[0].tobytes, downloads.size))
+        urls, sigmf = [claim.url for claim in claims], delivery.headers.sigmf or ""
+        choose = partial(choose_channels, files, urls, sigmf, self._max_bytes, self._fewest_receivers())
+        channels = await computed(choose, downloads.size)
+        if channels.size > downloads.size:
+            await self._memory.reserve_growth(channels.size - downloads.size, reservation)
+        return await computed(channels.joined, channels.size)
+
+    async def _download(
+        self, delivery: Delivery, downloads: Downloads, reservation: ExitStack
+    ) -> list[memoryview | ClaimMissing]:
+        """Read a job's files once there is memory for them. Sizes that the job omits are taken from the replies."""
+        if downloads.has_sizes:
+            await self._memory.reserve(downloads.size, reservation)
+            async with self._turn(delivery):
+                return await downloads.read()
+        async with self._turn(delivery):
+            await downloads.learn_sizes()
+            self._check_size(downloads.size)
+            self.progress_at = time.monotonic()
+            timer = asyncio.get_running_loop().call_later(OPEN_WAIT_S, downloads.hang_up)
+            try:
+                await self._memory.reserve(downloads.size, reservation)
+            finally:
+                timer.cancel()
+            _require_session(delivery)
+            return await downloads.read()
+
+    @asynccontextmanager
+    async def _turn(self, delivery: Delivery) -> AsyncIterator[None]:
+        """Wait for a turn at the stores. It ends with the block, or after `TURN_S`."""
+        await self._turns.acquire()
+        with ExitStack() as turn:
+            turn.callback(self._turns.release)
+            turn.callback(asyncio.get_running_loop().call_later(TURN_S, turn.close).cancel)
+            _require_session(delivery)
+            self.progress_at = time.monotonic()
+            yield
+
+    def _check_envelope(self, delivery: Delivery) -> None:
         if delivery.content_type != SIGMF_CONTENT_TYPE or delivery.message.body:
             raise MalformedEnvelope(
                 f"a job with a claim must have the content_type {SIGMF_CONTENT_TYPE}, and an empty body"
             )
         if not self._stores.prefixes:
             raise ClaimRefused("this worker accepts no claims, because its HEIMDALL_CLAIM_SOURCES is empty")
-        for claim in claims:
-            self._stores.check_claim(claim, delivery.publisher)
-        self._size(claims)
 
-    def _size(self, claims: Sequence[Claim | JobError]) -> int:
-        """Return the sum of the known dataset sizes. Raise `TooLarge` if it exceeds the limit."""
-        size = sum(claim.size or 0 for claim in claims if isinstance(claim, Claim))
+    def _check_size(self, size: int) -> None:
         if size > self._max_bytes:
             detail = (
                 f"the claimed data has {size} bytes; the limit is {self._max_bytes}: store 16-bit samples (ci16_le) or "
@@ -219,4 +217,15 @@ class Claims:
             raise TooLarge(
                 detail, [ProblemError(detail=detail, pointer="headers/claim/size", expected=self._max_bytes)]
             )
-        return size
+
+
+def _require_session(delivery: Delivery) -> None:
+    """Give up a job that the broker will deliver again, so that its files are not downloaded twice."""
+    if not delivery.held:
+        raise ClaimUnavailable("the dataset was not fetched, because the connection to the broker was lost")
+
+
+def _most_open_files() -> int:
+    """Return how many files may be open at once: half of the process's descriptors, but enough for any one job."""
+    descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return max(descriptors // 2, MAX_CHANNELS)

@@ -5,7 +5,7 @@ import re
 import struct
 import time
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -72,6 +72,18 @@ class _PartlyReadHeaders(JobHeaders):
         return self.unparsed
 
 
+class FetchTime(NamedTuple):
+    """How long the stores took to deliver a job's files, or to fail.
+
+    Attributes:
+        seconds: the duration. Waiting for the worker's own memory is not part of it.
+        ended: monotonic time at which the fetch ended, in seconds.
+    """
+
+    seconds: float
+    ended: float
+
+
 @record
 class Delivery:
     """A job as the broker delivered it.
@@ -86,6 +98,7 @@ class Delivery:
         max_body_bytes: maximum size of the decompressed body.
         received: monotonic time of delivery, in seconds.
         fetched: the external dataset that the job's claim refers to, once it has been fetched.
+        fetch_time: None unless a store has been asked for that dataset.
     """
 
     session: AmqpSession
@@ -98,6 +111,12 @@ class Delivery:
     max_body_bytes: int
     received: float
     fetched: Fetched | None = None
+    fetch_time: FetchTime | None = None
+
+    @property
+    def fetch_s(self) -> float:
+        """Seconds for which the job has waited for a store."""
+        return self.fetch_time.seconds if self.fetch_time else 0.0
 
     @property
     def open(self) -> bool:

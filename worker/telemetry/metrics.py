@@ -44,7 +44,7 @@ SQUARE_METRES: Final = _decades(-2, 11)
 METRES: Final = _decades(-1, 6, _FINE_STEPS)
 SIGMAS: Final = (0.1, 0.3, 1.0, 2.0, 3.0, 5.0, 10.0)
 RATIOS: Final = (0.1, 0.3, 0.5, 0.8, 1.25, 2.0, 3.0, 10.0)
-STAGES: Final = ("queue", "decode", "features", "inference", "geometry", "store", "reply", "total")
+STAGES: Final = ("fetch", "queue", "decode", "features", "inference", "geometry", "store", "reply", "total")
 
 
 def observe_all(histogram: Histogram, amounts: Iterable[float]) -> None:
@@ -116,8 +116,9 @@ class Metrics:
     splits = counter("heimdall_batch_splits", "Failed ONNX runs that were split to isolate a faulty sample.")
     stage = histogram(
         "heimdall_stage_seconds",
-        "Time that a job spends in each stage. `store` and `reply` are measured once per group of jobs "
-        "that finish together. `total` equals heimdall_job_seconds.",
+        "Time that a job spends in each stage. `fetch` counts only jobs with a claim, including those that fail. "
+        "`store` and `reply` are measured once per group of jobs that finish together. "
+        "`total` equals heimdall_job_seconds.",
         SECONDS,
         "stage",
     )
@@ -387,6 +388,10 @@ class Metrics:
         """Record a job's time from publishing to delivery."""
         self.queue_age.observe(age_s)
         self._queue_ages[urgent].observe(age_s)
+
+    def fetched(self, seconds: float) -> None:
+        """Record how long the stores took to deliver a job's claimed files, or to fail."""
+        self._stages["fetch"].observe(seconds)
 
     def took(self, totals_s: Sequence[float], *, urgent: bool) -> None:
         """Record the times from delivery to acknowledgement of successful jobs of one priority."""

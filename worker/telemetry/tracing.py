@@ -49,6 +49,10 @@ class TracedJob(Protocol):
     def job_id(self) -> str | None:
         """Id of the job."""
 
+    @property
+    def fetch_time(self) -> tuple[float, float] | None:
+        """The duration of the job's fetch and the monotonic time of its end, in seconds. None without a fetch."""
+
 
 class _Spans:
     """Creates the spans while tracing is enabled. `configure` builds the single instance."""
@@ -89,11 +93,10 @@ class _Spans:
 
     def _start(self, job: TracedJob) -> Any:
         from opentelemetry.context import Context  # noqa: PLC0415
-        from opentelemetry.trace import SpanKind  # noqa: PLC0415
+        from opentelemetry.trace import SpanKind, set_span_in_context  # noqa: PLC0415
 
         # With an empty context, because a concurrent batch is not the parent of this job.
         parent = self._propagator.extract(_carrier(job.message.headers), Context())
-        age_ns = int((time.monotonic() - job.received) * NANOSECONDS)
         attributes = {
             **self._messaging,
             "messaging.rabbitmq.destination.routing_key": job.message.routing_key,
@@ -101,13 +104,22 @@ class _Spans:
             "messaging.message.conversation_id": job.message.correlation_id,
             "messaging.message.body.size": len(job.message.body),
         }
-        return self._tracer.start_span(
+        span = self._tracer.start_span(
             "job",
             parent,
             kind=SpanKind.CONSUMER,
             attributes={name: value for name, value in attributes.items() if value is not None},
-            start_time=time.time_ns() - age_ns,
+            start_time=_unix_ns(job.received),
         )
+        if job.fetch_time is not None:
+            seconds, ended = job.fetch_time
+            fetch = self._tracer.start_span("fetch", set_span_in_context(span), start_time=_unix_ns(ended - seconds))
+            fetch.end(_unix_ns(ended))
+        return span
+
+
+def _unix_ns(monotonic_s: float) -> int:
+    return time.time_ns() - int((time.monotonic() - monotonic_s) * NANOSECONDS)
 
 
 def _end(answer: Any, span: Any) -> None:

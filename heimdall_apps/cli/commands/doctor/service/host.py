@@ -10,6 +10,7 @@ import resource
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -21,6 +22,7 @@ import onnxruntime as ort
 from heimdall.errors import ModelRejected, reason_of
 from heimdall.errors.jobs import ClaimMissing, JobError
 from heimdall.inference.model.session import sample_session
+from heimdall.infra.s3.failures import S3Error
 from heimdall_apps.cli.console.finding import Finding, Findings, Part
 from worker.config import Settings, ignored_variables, unknown_variables
 from worker.config.settings import variable_of
@@ -214,21 +216,25 @@ async def examine_claims(settings: Settings) -> Findings:
         One finding per store.
     """
     stores = ClaimStores.of(settings.claim_sources)
-    for prefix in stores.prefixes:
-        yield await asyncio.to_thread(_claim_source, stores, prefix)
+    with closing(stores):
+        for prefix in stores.prefixes:
+            yield await _claim_source(stores, prefix)
 
 
-def _claim_source(stores: ClaimStores, prefix: str) -> Finding:
+async def _claim_source(stores: ClaimStores, prefix: str) -> Finding:
     url = f"{prefix.replace(USER, _NOBODY)}heimdall-doctor-{uuid4().hex}"
     try:
-        with stores.check(url, _NOBODY).opened(url):
-            return CLAIMS.well(prefix)
+        store = stores.check(url, _NOBODY)
+        await store.prepare(url)
+        await store.open(url)
     except ClaimMissing as error:
         folder = prefix.partition(USER)[0].removeprefix("file://")
         if prefix.startswith("file://") and not os.access(folder, os.R_OK | os.X_OK):
             return CLAIMS.wrong(prefix, "not a readable folder", "create it, and give the worker's user read access")
         return CLAIMS.well(prefix, f"the store answers a request for a made-up dataset: {error}")
     except JobError as error:
+        cause = error.__cause__.in_full if isinstance(error.__cause__, S3Error) else str(error)
         return CLAIMS.wrong(
-            prefix, str(error), "check the store's address, and give the worker credentials with read access"
+            prefix, cause, "check the store's address, and give the worker credentials with read access"
         )
+    return CLAIMS.well(prefix)

@@ -4,6 +4,7 @@ import asyncio
 from typing import Final
 
 from heimdall.errors import reason_of
+from heimdall.infra.s3.failures import S3Error
 from heimdall_apps.cli.console.finding import Findings, Part
 from worker.config import Settings
 from worker.feedback.keeper import try_writing
@@ -22,8 +23,9 @@ async def examine_keep(settings: Settings) -> Findings:
     what = "HEIMDALL_KEEP_TO"
     try:
         await asyncio.to_thread(try_writing, settings.keep_to)
-    except Exception as error:  # Includes the errors of boto3, an optional dependency.
+    except (OSError, S3Error) as error:
+        reason = error.in_full if isinstance(error, S3Error) else reason_of(error)
         remedy = "give the worker a folder or bucket with free space and write access"
-        yield KEEP.wrong(what, f"{settings.keep_to}: {reason_of(error)}", remedy)
+        yield KEEP.wrong(what, f"{settings.keep_to}: {reason}", remedy)
     else:
         yield KEEP.well(what, f"{settings.keep_to} can be written")

@@ -1,0 +1,140 @@
+"""Open a bucket with obstore, at the address and with the credentials that boto3 would use.
+
+obstore itself knows neither profiles nor `credential_process`, and reads some variables differently. So every setting
+is taken from boto3. Importing this module is slow, and its functions block.
+"""
+
+import os
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+from urllib.parse import urlsplit
+
+import boto3
+import botocore.session
+from botocore.config import Config
+from botocore.exceptions import ClientError, NoCredentialsError
+from botocore.httpsession import get_cert_path
+from botocore.utils import get_environ_proxies
+from obstore.store import S3Store
+
+if TYPE_CHECKING:
+    from obstore.store import ClientConfig, S3Credential
+
+CONNECT_TIMEOUT_S: Final = 5.0
+ATTEMPTS: Final = 3
+_NO_TIMEOUT: Final = timedelta(days=1)
+"""Stands in for no limit on a whole request. A download that makes progress is ended only by its caller."""
+_IDLE: Final = timedelta(seconds=15)
+"""How long an unused connection is kept. Amazon S3 closes one after about 20 s."""
+_CREDENTIALS_KEPT: Final = timedelta(seconds=1)
+"""How long obstore uses credentials before it asks boto3 again. boto3 caches them, and knows when they expire."""
+_EVERY_HOST: Final = "*,0.0.0.0/0,::/0"
+_KEY: Final = "key"
+_EXPRESS_SUFFIX: Final = "--x-s3"
+
+
+def open_bucket(bucket: str, patience_s: float, region: str | None = None) -> S3Store:
+    """Return obstore's client of a bucket. No request is sent to the bucket.
+
+    Args:
+        patience_s: how long to wait for a reply, and for each further piece of it.
+        region: replaces the configured region.
+
+    Raises:
+        Exception: boto3's error, if its settings are wrong or it has no credentials.
+    """
+    session = botocore.session.get_session()
+    credentials = _Credentials(session)
+    url, signing_region = _address(_boto_client(session, region), bucket)
+    # obstore lets AWS_ENDPOINT_URL_S3 override `endpoint`, unless it is given under that name too.
+    config: Any = {"endpoint": url, "aws_endpoint_url_s3": url, "region": signing_region}
+    # Some stores refuse checksums, and others demand them.
+    if os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() == "when_supported":
+        config["checksum_algorithm"] = "SHA256"
+    return S3Store(
+        bucket,
+        config=config,
+        virtual_hosted_style_request=True,  # The URL names the bucket already, in its host or in its path.
+        s3_express=bucket.endswith(_EXPRESS_SUFFIX),
+        credential_provider=credentials,
+        client_options=_connection_options(session, url, patience_s),
+        retry_config={"max_retries": ATTEMPTS - 1},
+    )
+
+
+def region_of(bucket: str) -> str | None:
+    """Ask the store for a bucket's region. It answers even if the user may not list the bucket."""
+    try:
+        reply = _boto_client(botocore.session.get_session(), None).head_bucket(Bucket=bucket)
+    except ClientError as error:
+        reply = error.response
+    region: str | None = reply["ResponseMetadata"]["HTTPHeaders"].get("x-amz-bucket-region")
+    return region
+
+
+class _Credentials:
+    """Hands boto3's current credentials to obstore."""
+
+    refresh_threshold = timedelta(0)
+    """How long before their expiry obstore asks for new ones."""
+
+    def __init__(self, session: Any) -> None:
+        self._credentials = session.get_credentials()
+        if self._credentials is None:
+            raise NoCredentialsError
+        self()  # A role is assumed at the first use. That should not happen in one of obstore's few threads.
+
+    def __call__(self) -> S3Credential:
+        current = self._credentials.get_frozen_credentials()
+        return {
+            "access_key_id": current.access_key,
+            "secret_access_key": current.secret_key,
+            "token": current.token,
+            "expires_at": datetime.now(UTC) + _CREDENTIALS_KEPT,
+        }
+
+
+def _boto_client(session: Any, region: str | None) -> Any:
+    config = Config(
+        connect_timeout=CONNECT_TIMEOUT_S, read_timeout=CONNECT_TIMEOUT_S, retries={"total_max_attempts": ATTEMPTS}
+    )
+    return boto3.Session(botocore_session=session).client("s3", region_name=region, config=config)
+
+
+class _Addressed(Exception):
+    """Stops a call of boto3 before it is sent. Its argument is the request."""
+
+
+def _address(client: Any, bucket: str) -> tuple[str, str]:
+    """Return the URL at which boto3 would look for a bucket's objects, and the region for which it would sign."""
+
+    def stop(params: dict[str, Any], **_: Any) -> NoReturn:
+        raise _Addressed(params)
+
+    client.meta.events.register("before-call.s3.GetObject", stop)
+    try:
+        client.get_object(Bucket=bucket, Key=_KEY)
+    except _Addressed as addressed:
+        (request,) = addressed.args
+    region = request["context"].get("signing", {}).get("region") or client.meta.region_name
+    return request["url"].removesuffix(f"/{_KEY}"), region
+
+
+def _connection_options(session: Any, url: str, patience_s: float) -> ClientConfig:
+    scheme = urlsplit(url).scheme
+    options: ClientConfig = {
+        "allow_http": scheme == "http",
+        "connect_timeout": timedelta(seconds=CONNECT_TIMEOUT_S),
+        "read_timeout": timedelta(seconds=patience_s),
+        "timeout": _NO_TIMEOUT,
+        "pool_idle_timeout": _IDLE,
+    }
+    if scheme == "https":
+        bundle = session.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE") or get_cert_path(True)
+        options["root_certificate"] = Path(bundle).expanduser().read_bytes()
+    if proxy := get_environ_proxies(url).get(scheme):
+        options["proxy_url"] = proxy if "://" in proxy else f"http://{proxy}"
+    else:  # Only a proxy of its own keeps obstore from reading the variables, so it gets one that no host uses.
+        options |= {"proxy_url": url, "proxy_excludes": _EVERY_HOST}
+    return options

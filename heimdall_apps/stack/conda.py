@@ -14,7 +14,8 @@ from typing import Final
 from heimdall_apps.stack.errors import MissingProgram
 
 CHANNEL: Final = "conda-forge"
-VERSIONS: Final = {"rabbitmq-server": "4.2.5", "redis-server": "8.8.0"}
+VERSIONS: Final = {"rabbitmq-server": "4.2.5", "redis-server": "8.8.0", "seaweedfs": "4.18"}
+"""The version of each package. SeaweedFS is the S3 server of the tests."""
 _COMPLETE: Final = ".complete"
 _CHILD: Final = (sys.executable, "-P", "-c", f"import sys, {__name__} as conda; conda.download(*sys.argv[1:])")
 _UNQUOTED: Final = {

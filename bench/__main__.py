@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from bench.peers import PEERS
 from bench.place import place
-from bench.report import commit_table, load_table, quantisation_note, table
+from bench.report import commit_table, file_store_note, load_table, quantisation_note, table
 from bench.run import Contest
 from bench.setting import cores, processor, stamp
 from bench.subjects import HEIMDALL, PLAIN_SCRIPT, UNQUANTISED, commit_subject, peer_subject
@@ -24,7 +24,7 @@ from docs.markers import replaced
 
 OUT: Final = Path("out/bench")
 PAGE: Final = Path("docs/benchmarks.md")
-USUAL_WORKLOADS: Final = ("timing", "builtin", "arrivals", "network", "resnet", "resnet_int8", "tiny")
+USUAL_WORKLOADS: Final = ("timing", "builtin", "arrivals", "network", "claims", "resnet", "resnet_int8", "tiny")
 USUAL_PEERS: Final = ("celery_batches", "mosec")
 
 
@@ -75,7 +75,7 @@ def _run(options: argparse.Namespace) -> int:
     minutes = (time.monotonic() - began) / 60
     size = f"{options.processes} processes each; {rounds} rounds with trials of about {options.turn_s:g} s"
     about = f"{report['machine']}; {size}; {minutes:.0f} minutes."
-    parts = [part(report["turns"]) for part in (table, quantisation_note, load_table)]
+    parts = [part(report["turns"]) for part in (table, quantisation_note, file_store_note, load_table)]
     text = "\n".join(filter(None, [*parts, about]))
     whole = "\n".join(filter(None, [commit_table(report["turns"]), text]))
     (OUT / "report.md").write_text(whole + "\n")

@@ -42,6 +42,7 @@ class Drain:
         jobs: number of jobs in the measured interval.
         cpu_us: CPU time of the benchmarked program per job.
         broker_cpu_us, store_cpu_us: CPU time of RabbitMQ and Redis per job.
+        files_cpu_us: CPU time of the store of claimed files per job.
     """
 
     jobs: int
@@ -50,6 +51,7 @@ class Drain:
     cpu_us: float
     broker_cpu_us: float
     store_cpu_us: float
+    files_cpu_us: float
 
 
 def drain(it: Running, traffic: Traffic, count: int) -> Drain:
@@ -113,9 +115,9 @@ def fitting_count(it: Running, traffic: Traffic, seconds: float) -> int:
 
 
 def _watched(it: Running, traffic: Traffic) -> tuple[Drained, NDArray[np.float64]]:
-    """Wait for all replies, while sampling the CPU time of the program under test, RabbitMQ and Redis."""
-    place = it.conditions.place
-    meters = [Meter(it.pids), Meter(place.broker_pids), Meter(place.store_pids)]
+    """Wait for all replies, while sampling the CPU time of the program under test and of the servers."""
+    place, files = it.conditions.place, it.conditions.files
+    meters = [Meter(it.pids), Meter(place.broker_pids), Meter(place.store_pids), Meter([files.pid] if files else [])]
     samples: list[tuple[float, ...]] = []
     answers: Drained | None = None
     while answers is None:
@@ -132,5 +134,4 @@ def _steady(answers: Drained, samples: NDArray[np.float64], first: int, last: in
         float(np.interp(at[last], samples[:, 0], column) - np.interp(at[first], samples[:, 0], column))
         for column in samples[:, 1:].T
     ]
-    subject, broker, store = (1e6 * value / jobs for value in used)
-    return Drain(jobs, seconds, jobs / seconds, subject, broker, store)
+    return Drain(jobs, seconds, jobs / seconds, *(1e6 * value / jobs for value in used))

@@ -54,7 +54,8 @@ def check_outcomes(it: Running) -> None:
     """
     workload, run = it.conditions.workload, uuid4().hex[:8]
     sigmf = workload.sigmf()
-    jobs = [RawJob(f"equal-{run}-{n}", sigmf, body) for n, body in enumerate(workload.make_bodies(JOBS, seed=7))]
+    bodies = enumerate(workload.make_bodies(JOBS, seed=7))
+    jobs = [RawJob(f"equal-{run}-{number}", sigmf, workload.sent(body, number)) for number, body in bodies]
     heard = asyncio.run(_done(it, jobs))
     with redis.Redis.from_url(it.conditions.place.stack.store.url) as store:
         for job in jobs:

@@ -23,7 +23,7 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
-from bench.workloads import WORKLOADS
+from bench.workloads import INLINE_IQ, WORKLOADS
 from heimdall.inference.model.files import MODEL_NAME
 
 BATCH: Final = 32
@@ -93,8 +93,7 @@ def _counted(workload: str, directory: Path) -> int:
 def main() -> None:
     """Run the command line."""
     parser = argparse.ArgumentParser(prog="python -m bench.instructions", description=__doc__.splitlines()[0])
-    with_iq = [name for name, workload in WORKLOADS.items() if workload.plan.n_samples]
-    parser.add_argument("--workload", choices=with_iq, default="tiny")
+    parser.add_argument("--workload", choices=INLINE_IQ, default="tiny")
     parser.add_argument("--record", action="store_true", help="write the figure to instructions.json, for the test")
     arguments = parser.parse_args()
     try:

@@ -10,6 +10,7 @@ import json
 import os
 import time
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -18,6 +19,8 @@ import onnxruntime as ort
 import orjson
 from numpy.typing import NDArray
 
+from bench.claims.fetching import Fetcher
+from bench.claims.urls import is_claim_list
 from heimdall.inference.contract.document import METADATA_KEY, ModelContract
 from heimdall.inference.contract.inputs import LogMelInput, ReceiverMaskInput
 from heimdall.inference.contract.receivers import Slots
@@ -59,7 +62,7 @@ class RawJob(NamedTuple):
     Attributes:
         job_id: message id.
         sigmf: metadata of the recording, JSON; empty for times of arrival.
-        body: the dataset, or the JSON of the times of arrival.
+        body: the dataset, the JSON of the times of arrival, or the JSON list of the URLs of its files.
     """
 
     job_id: str
@@ -116,9 +119,16 @@ class Recipe:
 
     def locate(self, jobs: Sequence[RawJob]) -> list[Answer]:
         """Compute the answers to a batch of jobs."""
+        if is_claim_list(jobs[0].body):
+            datasets = self._fetcher.datasets([job.body for job in jobs])
+            jobs = [job._replace(body=dataset) for job, dataset in zip(jobs, datasets, strict=True)]
         if self._timing is not None:
             return self._locate_by_timing(self._timing, jobs)
         return self.answers(jobs, self.infer(self.features(jobs)))
+
+    @cached_property
+    def _fetcher(self) -> Fetcher:
+        return Fetcher()
 
     def _locate_by_timing(self, model: Model, jobs: Sequence[RawJob]) -> list[Answer]:
         """Locate TDOA jobs with Heimdall's own batch code.

@@ -66,6 +66,16 @@ def quantisation_note(measured: Measured) -> str:
     )
 
 
+def file_store_note(measured: Measured) -> str:
+    """Say what the store costs on each workload whose jobs list URLs. It is empty without one."""
+    costs_us = {workload: np.median(turns[WORKER].get("files_cpu_us", [0])) for workload, turns in measured.items()}
+    return "".join(
+        f"On *{workload}*, the store takes {cost_us:,.0f} µs of CPU time per job.\n"
+        for workload, cost_us in costs_us.items()
+        if cost_us
+    )
+
+
 def commit_table(measured: Measured) -> str:
     """Format a table of CPU time per job relative to other commits. It is empty if no other commit was measured."""
     rows = [

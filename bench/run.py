@@ -12,6 +12,7 @@ import numpy as np
 
 from bench.drain import MeasurementFailed, drain, fitting_count, loaded
 from bench.equal import check_outcomes
+from bench.file_server import FileServer, file_server
 from bench.place import Place
 from bench.processes import await_rest, confined
 from bench.report import OWN_CORES, Turns
@@ -23,7 +24,7 @@ from heimdall_apps.stack.errors import LocalStackError
 CONNECTIONS: Final = 100
 NORMAL, OVERLOAD = 0.7, 1.2
 """The job rates of the normal and overload tests, as fractions of the worker's peak throughput."""
-_FIGURES: Final = ("jobs_per_s", "cpu_us", "broker_cpu_us")
+_FIGURES: Final = ("jobs_per_s", "cpu_us", "broker_cpu_us", "files_cpu_us")
 _FAILURES: Final = (MeasurementFailed, LocalStackError, RuntimeError, OSError)
 _REST_S: Final = 20.0
 
@@ -53,10 +54,11 @@ class Contest:
         turns: Turns = defaultdict(lambda: defaultdict(list))
         failures: list[str] = []
         with ExitStack() as stack:
+            files = stack.enter_context(file_server(workload)) if workload.by_url else None
             alive = []
             for subject in subjects:
                 try:
-                    alive.append(self._start(stack, subject, workload))
+                    alive.append(self._start(stack, subject, workload, files))
                 except _FAILURES as error:
                     if subject is HEIMDALL:
                         raise
@@ -73,11 +75,12 @@ class Contest:
                 self._under_load([it for it in alive if it.subject.kind != "commit"], turns)
         return turns, failures
 
-    def _start(self, stack: ExitStack, subject: Subject, workload: Workload) -> Running:
+    def _start(self, stack: ExitStack, subject: Subject, workload: Workload, files: FileServer | None) -> Running:
         queue = f"heimdall.bench-{subject.name}"
         self.place.declare(queue)
         self.place.purge(queue)
-        it = stack.enter_context(running(subject, RunConditions(self.place, workload, queue, processes=self.processes)))
+        conditions = RunConditions(self.place, workload, queue, processes=self.processes, files=files)
+        it = stack.enter_context(running(subject, conditions))
         check_outcomes(it)
         return it
 

@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Literal
 
+from bench.file_server import FileServer
 from bench.peers import Peer, PeerUnavailable, RunSettings
 from bench.peers.outcomes import READY
 from bench.place import Place, routing_key
@@ -62,6 +63,7 @@ class RunConditions:
         queue: queue to consume from.
         max_batch: maximum number of jobs per batch.
         processes: number of processes that compute.
+        files: the store of the workload's files, if its jobs list URLs.
     """
 
     place: Place
@@ -69,6 +71,7 @@ class RunConditions:
     queue: str
     max_batch: int = MAX_BATCH
     processes: int = 1
+    files: FileServer | None = None
 
     def settings(self) -> RunSettings:
         """Convert the benchmark conditions to settings for the baseline script and the competing frameworks."""
@@ -147,10 +150,9 @@ def running(subject: Subject, conditions: RunConditions) -> Iterator[Running]:
     conditions.place.declare(conditions.queue)
     with tempfile.TemporaryDirectory(prefix="heimdall-bench-") as logs:
         programs = subject.programs(conditions)
+        env = {**os.environ, **(conditions.files.environment if conditions.files else {})}
         processes = [
-            OwnedProcess(
-                f"{subject.name}-{number}", program.argv, {**os.environ, **program.env}, Path(logs, f"{number}.log")
-            )
+            OwnedProcess(f"{subject.name}-{number}", program.argv, {**env, **program.env}, Path(logs, f"{number}.log"))
             for number, program in enumerate(programs)
         ]
         it = Running(subject, conditions, processes)

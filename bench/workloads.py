@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from bench.backbones import CONVNEXT_LARGE, RESNET_18
+from bench.claims.urls import claim_list
 from bench.models import SAMPLE_RATE_HZ, ModelPlan, build, quantise
 from bench.recipe import RawJob
 from heimdall.inference.builtin import BUILTIN
@@ -54,6 +55,7 @@ class Workload:
         title: description for reports.
         file: the model file of a TDOA workload. All other models are built from `plan`.
         original: the workload whose model is quantised to give this one's.
+        by_url: whether a job lists one file per receiver in S3, instead of carrying its samples.
     """
 
     name: str
@@ -63,6 +65,7 @@ class Workload:
     title: str
     file: Path | None = None
     original: Workload | None = None
+    by_url: bool = False
 
     @property
     def body_bytes(self) -> int:
@@ -106,6 +109,10 @@ class Workload:
         # All share one sequence of noise with different offsets, because generating noise is slower than the benchmark.
         noise = rng.standard_normal((self.plan.n_samples + count, self.plan.receivers, 2), np.float32) * 0.05
         return [self._body(rng, noise[i : i + self.plan.n_samples]) for i in range(count)]
+
+    def sent(self, body: bytes, number: int) -> bytes:
+        """Return what the job with this sequence number carries: a unique body, or the URLs of its files."""
+        return claim_list(number, self.plan.receivers) if self.by_url else self.marked(body, number)
 
     def marked(self, body: bytes, number: int) -> bytes:
         """Make a job body unique by encoding a number in its first IQ sample.
@@ -201,6 +208,7 @@ def _metadata(workload: Workload) -> dict[str, Any]:
     }
 
 
+_NETWORK: Final = ModelPlan("network", 7, 10_000)
 _TIMED: Final = ModelPlan("timing", 7, 10_000)
 _RESNET: Final = Workload(
     "resnet",
@@ -220,7 +228,8 @@ WORKLOADS: Final[dict[str, Workload]] = {
             4_000,
             "1 receiver of 8,192 samples, cf32",
         ),
-        Workload("network", "ci16_le", ModelPlan("network", 7, 10_000), 1_600, "7 receivers of 10,000 samples, ci16"),
+        Workload("network", "ci16_le", _NETWORK, 1_600, "7 receivers of 10,000 samples, ci16"),
+        Workload("claims", "cf32_le", _NETWORK, 1_600, "as network, from seven .npy files in S3", by_url=True),
         Workload("timing", "ci16_le", _TIMED, 1_600, "as network, by times of arrival", TIMING_MODEL),
         Workload("builtin", "ci16_le", _TIMED, 1_600, "as timing, with the built-in model", BUILTIN),
         Workload("arrivals", "cf32_le", ModelPlan("arrivals", 5, 0), 4_000, "5 timestamps", BUILTIN),
@@ -242,3 +251,5 @@ WORKLOADS: Final[dict[str, Workload]] = {
         ),
     )
 }
+INLINE_IQ: Final = tuple(name for name, each in WORKLOADS.items() if each.plan.n_samples and not each.by_url)
+"""The workloads whose jobs carry IQ samples."""

@@ -24,7 +24,7 @@ import heimdall
 from bench.load.callers import CALLERS, Call, Callers
 from bench.load.jobs import Jobs, capture_of
 from bench.setting import broker_version, stamp
-from bench.workloads import WORKLOADS
+from bench.workloads import INLINE_IQ, WORKLOADS
 from deploy.local.command import run_command
 from docs import measured
 from docs.measured import PROMISED_MS
@@ -57,7 +57,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--recording", type=Path, help=f"a recording that the model takes; default: {SCENE}")
     parser.add_argument(
         "--workload",
-        choices=[name for name, workload in WORKLOADS.items() if workload.plan.n_samples],
+        choices=INLINE_IQ,
         help="the model and recording of a benchmark workload",
     )
     parser.add_argument(

@@ -16,7 +16,7 @@ UV: Final = Path(sys.executable).with_name("uv")  # The peers' processes import 
 TAIL_LINES: Final = 6
 _STAMP: Final = ".installed"
 # Important dependencies of the listed packages, which must also have the project's versions.
-_FOLLOWING: Final = ("aiormq", "hiredis")
+_FOLLOWING: Final = ("aiormq", "botocore", "hiredis")
 
 
 class PeerUnavailable(Exception):

@@ -33,7 +33,8 @@ def say_ready() -> None:
 
 def job_of(message: AbstractIncomingMessage) -> RawJob:
     """Extract the job from an AMQP message."""
-    return RawJob(message.message_id or "", str(message.headers.get("sigmf", "")), message.body)
+    body = message.body or str(message.headers["claim"]).encode()
+    return RawJob(message.message_id or "", str(message.headers.get("sigmf", "")), body)
 
 
 async def store(client: redis.asyncio.Redis, results: Sequence[tuple[str, bytes]]) -> list[bytes]:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, Self
 
+from bench.claims.urls import is_claim_list
 from bench.peers.environment import VENVS, PeerUnavailable, install
 from bench.recipe import RawJob
 from heimdall.wire.job import JSON_CONTENT_TYPE, SIGMF_CONTENT_TYPE
@@ -119,7 +120,10 @@ def as_published(job: RawJob) -> Wire:
     if not job.sigmf:
         return Wire(job.body, {}, {"message_id": job.job_id, "content_type": JSON_CONTENT_TYPE})
     sigmf = job.sigmf.decode() if isinstance(job.sigmf, bytes) else job.sigmf
-    return Wire(job.body, {"sigmf": sigmf}, {"message_id": job.job_id, "content_type": SIGMF_CONTENT_TYPE})
+    properties = {"message_id": job.job_id, "content_type": SIGMF_CONTENT_TYPE}
+    if is_claim_list(job.body):
+        return Wire(b"", {"sigmf": sigmf, "claim": job.body.decode()}, properties)
+    return Wire(job.body, {"sigmf": sigmf}, properties)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,7 +22,8 @@ import uvloop
 from aio_pika import Message
 from aio_pika.abc import AbstractIncomingMessage
 
-from bench.recipe import RawJob, Recipe
+from bench.peers.outcomes import job_of
+from bench.recipe import Recipe
 from heimdall.wire.events import COMPLETE
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from heimdall.wire.result import RESULT_KEY_PREFIX
@@ -46,7 +47,7 @@ async def main() -> None:
         batch = [await inbox.get()]
         while len(batch) < MAX_BATCH and not inbox.empty():
             batch.append(inbox.get_nowait())
-        jobs = [RawJob(m.message_id or "", str(m.headers.get("sigmf", "")), m.body) for m in batch]
+        jobs = [job_of(message) for message in batch]
         answers = recipe.locate(jobs)  # On the event loop, because a thread costs 10 % more CPU time.
         async with store.pipeline(transaction=False) as pipeline:
             for job, answer in zip(jobs, answers, strict=True):

@@ -50,7 +50,7 @@ class JobSource:
         self._workload = ""
         self._sigmf: Callable[[int], str] = str
         self._bodies: list[bytes] = []
-        self._marked: Callable[[bytes, int], bytes] = lambda body, _: body
+        self._sent: Callable[[bytes, int], bytes] = lambda body, _: body
         self._encode: Callable[[RawJob], Wire] = as_published
         self._run = ""
         self._due: dict[str, float] = {}
@@ -138,7 +138,7 @@ class JobSource:
         if to.workload != self._workload:
             known = WORKLOADS[to.workload]
             self._workload, self._sigmf, self._bodies = to.workload, known.sigmf, _bodies(to.workload)
-            self._marked = known.marked
+            self._sent = known.sent
         self._encode = next((peer.encode for peer in PEERS if peer.name == to.peer), as_published)
 
     async def _line(self, *, confirms: bool) -> _Line:
@@ -151,7 +151,7 @@ class JobSource:
     async def _publish(self, line: _Line, number: int, *, at: float | None = None) -> None:
         job_id = f"{self._run}-{number}"
         wire = self._encode(
-            RawJob(job_id, self._sigmf(number), self._marked(self._bodies[number % len(self._bodies)], number))
+            RawJob(job_id, self._sigmf(number), self._sent(self._bodies[number % len(self._bodies)], number))
         )
         properties = Basic.Properties(
             correlation_id=job_id, reply_to=REPLY_TO, delivery_mode=2, headers=wire.headers, **wire.properties

@@ -11,7 +11,7 @@ import uvloop
 from faststream import AckPolicy, FastStream
 from faststream.rabbit import Channel, RabbitBroker, RabbitExchange, RabbitQueue
 
-from bench.peers.outcomes import EVENT_KEY, JSON, say_ready, store
+from bench.peers.outcomes import EVENT_KEY, JSON, job_of, say_ready, store
 from bench.peers.peer import RunSettings
 from bench.recipe import RawJob, Recipe
 
@@ -38,8 +38,7 @@ class Request(NamedTuple):
 
 async def read_job(message: Any) -> Request:
     """Decode a delivery."""
-    job = RawJob(message.message_id, str(message.headers.get("sigmf", "")), message.body)
-    return Request(job, message.reply_to, message.correlation_id)
+    return Request(job_of(message), message.reply_to, message.correlation_id)
 
 
 @broker.subscriber(

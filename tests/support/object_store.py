@@ -14,7 +14,12 @@ from botocore.config import Config
 from heimdall_apps.stack.ports import PortLease
 from heimdall_apps.stack.process import OwnedProcess
 
-LOGIN = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_DEFAULT_REGION": "eu-south-1"}
+LOGIN = {
+    "AWS_ACCESS_KEY_ID": "test",
+    "AWS_SECRET_ACCESS_KEY": "test",
+    "AWS_DEFAULT_REGION": "eu-south-1",
+    "AWS_EC2_METADATA_DISABLED": "true",
+}
 READY_TIMEOUT_S = 60.0
 
 

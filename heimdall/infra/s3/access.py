@@ -5,6 +5,7 @@ is taken from boto3. Importing this module is slow, and its functions block.
 """
 
 import os
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -65,12 +66,13 @@ def open_bucket(bucket: str, patience_s: float, region: str | None = None) -> S3
 
 def region_of(bucket: str) -> str | None:
     """Ask the store for a bucket's region. It answers even if the user may not list the bucket."""
-    try:
-        reply = _boto_client(botocore.session.get_session(), None).head_bucket(Bucket=bucket)
-    except ClientError as error:
-        reply = error.response
-    region: str | None = reply["ResponseMetadata"]["HTTPHeaders"].get("x-amz-bucket-region")
-    return region
+    replies: list[Any] = []
+    client = _boto_client(botocore.session.get_session(), None)
+    # boto3 follows the redirect by itself, and only the redirect is sure to name the region.
+    client.meta.events.register("response-received.s3", lambda response_dict, **_: replies.append(response_dict))
+    with suppress(ClientError):
+        client.head_bucket(Bucket=bucket)
+    return next(filter(None, (reply["headers"].get("x-amz-bucket-region") for reply in replies if reply)), None)
 
 
 class _Credentials:

@@ -13,6 +13,7 @@ import pytest
 from heimdall import Capture, ClaimStore, HeimdallClient, receiver
 from heimdall_apps.stack.broker import BrokerServer
 from heimdall_apps.stack.store import RedisServer
+from tests.support.metrics import value
 from tests.support.models import expected_position, metadata, tone
 from tests.support.object_store import ObjectStore, object_store
 from tests.support.stack import fresh_database, fresh_vhost
@@ -159,8 +160,8 @@ async def test_client_uploads_a_large_body_and_publishes_a_claim_check(
     claim_station: Station, claims: Publisher, disk: Path, store: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`publish` uploads the body to S3 or a folder, and sends a reference that the worker resolves."""
-    for name, value in store.env.items():
-        monkeypatch.setenv(name, value)
+    for name, text in store.env.items():
+        monkeypatch.setenv(name, text)
     places = [receiver("rx0", latitude=45.0, longitude=7.5)]
     for prefix in ("s3://jobs/iq/client", f"file://{disk}/iq"):
         capture = Capture(samples=tone(7, n=140_000), sample_rate=48e3, receivers=places)
@@ -273,3 +274,25 @@ async def test_job_without_a_usable_file_is_rejected(claims: Publisher, store: O
     for index, (files, code) in enumerate(cases):
         answer = await claims.locate(b"", headers=listed(store, f"case{index}", files), sigmf=metadata(1))
         assert answer.code == code, answer.json
+
+
+async def test_fetching_is_a_stage_of_its_own(claim_station: Station, claims: Publisher, store: ObjectStore) -> None:
+    """It is in the timings of a job with a claim, and not in `queue` too. The metric also counts fetches that fail."""
+    (worker,) = claim_station.workers
+    before = value(worker, "heimdall_stage_seconds_count", stage="fetch")
+    inline = (await claims.locate()).json["timings_ms"]
+    timings = (await claims.locate(b"", headers=listed(store, "timed", arrays(15)), sigmf=metadata(4))).json[
+        "timings_ms"
+    ]
+    assert (await claims.locate(b"", headers=claim("s3://jobs/iq/missing", tone()))).code == "claim_missing"
+    assert ("fetch" in inline, timings["fetch"] > 0) == (False, True)
+    assert timings["fetch"] + timings["queue"] < timings["total"]
+    assert value(worker, "heimdall_stage_seconds_count", stage="fetch") == before + 2
+
+
+async def test_files_that_must_be_cut_give_a_warning(claims: Publisher, store: ObjectStore) -> None:
+    """Of three files, none can be left out. The warning names the short one."""
+    files = [*arrays(16, n=2048, receivers=2), *arrays(16, receivers=1)]
+    result = (await claims.locate(b"", headers=listed(store, "cut", files), sigmf=metadata(3))).json
+    (warning,) = [warning for warning in result["warnings"] if warning["code"] == "files_cut"]
+    assert "1024 samples of s3://jobs/iq/cut/2.npy" in warning["detail"]

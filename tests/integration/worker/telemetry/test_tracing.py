@@ -1,6 +1,7 @@
 """Tests of the traces that a real worker exports to an OTLP/HTTP collector."""
 
 import gzip
+import json
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
@@ -12,6 +13,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from tests.support.models import tone
 from tests.support.services import NOBODY
 from tests.support.station import Station, command, publisher
+from tests.support.waiting import until
 
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
 PARENT = "00f067aa0ba902b7"
@@ -129,3 +131,17 @@ async def test_unreachable_collector_does_not_affect_the_worker(own_station: Sta
         assert (await jobs.locate(tone(1))).code is None
     worker.terminate()
     assert worker.wait(30) == 0
+
+
+async def test_job_with_a_claim_has_a_span_for_its_fetch(own_station: Station, collector: Collector, tmp_path) -> None:
+    """The span is a child of the job's span, and lies within it. A job with a body has none."""
+    (tmp_path / "iq").write_bytes(tone())
+    sources = dict.fromkeys(("HEIMDALL_CLAIM_SOURCES", "HEIMDALL_CLAIM_IMMUTABLE_SOURCES"), tmp_path.as_uri())
+    own_station.worker(OTEL_EXPORTER_OTLP_ENDPOINT=collector.url, OTEL_BSP_SCHEDULE_DELAY="50", **sources)
+    async with publisher(own_station.amqp_url) as jobs:
+        await jobs.locate()
+        await jobs.locate(b"", headers={"claim": json.dumps({"url": (tmp_path / "iq").as_uri()})})
+    await until(lambda: len(collector.named("job")) == 2)
+    (fetch,), job = collector.named("fetch"), collector.named("job")[1]
+    assert fetch.parent_span_id == job.span_id
+    assert job.start_time_unix_nano < fetch.end_time_unix_nano < job.end_time_unix_nano

@@ -42,9 +42,9 @@ class SlowClaims(Claims):
         super().__init__(ClaimStores.of(()), max_bytes=1, memory_bytes=1, timeout_s=1.0)
         self.gate = asyncio.Event()
 
-    async def _fetch(self, delivery, header):
+    async def _fetch(self, delivery, header, downloads, reservation):
         await self.gate.wait()
-        await self._budget.take(1)
+        await self._memory.reserve(1, reservation)
         return Fetched(b"x")
 
 
@@ -144,7 +144,7 @@ async def test_downloaded_data_is_freed_when_its_job_is_run_requeued_or_lost(des
         else:
             desk.session.lost.set()
             desk.intake.drop_lost()
-    assert (desk.intake.waiting, desk.claims._budget.used) == (0, 0)
+    assert (desk.intake.waiting, desk.claims._memory.used) == (0, 0)
 
 
 async def run_after(desk, monkeypatch, waited_s, jobs):

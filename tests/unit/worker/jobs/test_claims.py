@@ -5,31 +5,29 @@ import errno
 import hashlib
 import json
 import os
-import socket
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from threading import Barrier, Event
 from weakref import ref
 
 import pytest
 from pydantic import ValidationError
 
 from heimdall.errors.jobs import ClaimMissing, ClaimRefused, ClaimUnavailable, JobError
+from heimdall.infra.s3.client import Opened
 from heimdall.wire.claim import Claim
 from heimdall.wire.problems import ErrorCode
 from tests.support.incoming_messages import Message
 from tests.support.models import metadata
-from tests.support.object_store import LOGIN
 from tests.support.runs import delivered
 from tests.support.waiting import until
 from worker.config import Settings
 from worker.jobs.channels import Fetched
-from worker.jobs.claim_stores import Chunks, ClaimStores, S3Store
+from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import FETCHES_AT_ONCE, Claims
 from worker.jobs.delivery import Delivery
+from worker.jobs.downloads import Download
 
 BODY = b"\x01\x02" * 500
 
@@ -58,23 +56,39 @@ async def redeemed(under_test: Claims, delivery: Delivery) -> Delivery:
     return done.pop()
 
 
+async def read(stores: ClaimStores, claim: Claim, user: str | None = None) -> bytes:
+    """Download one file, and raise its error if it is missing."""
+    download = Download(claim, stores.check_claim(claim, user))
+    await download.read()
+    if isinstance(download.content, JobError):
+        raise download.content
+    return bytes(download.content)
+
+
 @dataclass
 class SlowStore:
     """A fake object store that returns a fixed body, optionally after a delay or once `gate` is set."""
 
     body: bytes = BODY
     delay_s: float = 0.0
-    gate: Event | None = None
+    set_up_s: float = 0.0
+    gate: asyncio.Event | None = None
     requested: list[str] = field(default_factory=list)
 
-    @contextmanager
-    def opened(self, url: str) -> Iterator[tuple[int, Chunks]]:
-        """Record the request, wait as configured, and yield the body's size and chunks."""
+    async def prepare(self, _: str) -> None:
+        """Wait as configured."""
+        await asyncio.sleep(self.set_up_s)
+
+    async def open(self, url: str) -> Opened:
+        """Record the request, and wait as configured."""
         self.requested.append(url)
-        time.sleep(self.delay_s)
+        await asyncio.sleep(self.delay_s)
         if self.gate is not None:
-            self.gate.wait(60)
-        yield len(self.body), iter([self.body])
+            await self.gate.wait()
+        return Opened(len(self.body), partial(asyncio.sleep, 0, memoryview(self.body)))
+
+    def close(self) -> None:
+        """Do nothing."""
 
 
 def referring(url: str = "s3://jobs/iq/x", body: bytes = BODY, **changes: object) -> Delivery:
@@ -117,21 +131,21 @@ def folder(tmp_path: Path) -> Path:
         ("{0}/iq/deep/y", ClaimMissing),
     ],
 )
-def test_unsafe_or_missing_file_is_not_read(url: str, error: type[JobError], folder: Path) -> None:
+async def test_unsafe_or_missing_file_is_not_read(url: str, error: type[JobError], folder: Path) -> None:
     """Dot segments, symlinks, FIFOs and directories are rejected, and a missing file has its own error."""
     stores = ClaimStores.of([f"file://{folder}/iq"])
     claim = Claim(url="file://" + url.format(folder), size=len(BODY), sha256=hashlib.sha256(BODY).hexdigest())
     with pytest.raises(error):
-        stores.read(claim, None, time.monotonic() + 60)
+        await read(stores, claim)
 
 
-def test_allowed_folder_may_itself_be_a_symlink(folder: Path) -> None:
+async def test_allowed_folder_may_itself_be_a_symlink(folder: Path) -> None:
     """The operator's configured folder may be a symlink, and its name may be percent-encoded."""
     (folder / "data store").symlink_to(folder / "iq")
     stores = ClaimStores.of([f"file://{folder}/data%20store"])
     url = f"file://{folder}/data%20store/deep/x"
     claim = Claim(url=url, size=len(BODY), sha256=hashlib.sha256(BODY).hexdigest())
-    assert stores.read(claim, None, time.monotonic() + 60) == BODY
+    assert await read(stores, claim) == BODY
 
 
 @pytest.mark.parametrize(("source", "code"), [("iq/deep", None), ("iq/other", ErrorCode.CLAIM_REFUSED)])
@@ -164,36 +178,17 @@ def test_claim_check_with_a_size_but_no_digest_is_invalid() -> None:
         Claim(url="s3://jobs/iq/x", size=3)
 
 
-async def test_files_of_a_job_are_fetched_concurrently() -> None:
-    """All seven files are requested before the first has arrived."""
-    everybody = Barrier(7, timeout=60)
-
-    class Meeting(SlowStore):
-        @contextmanager
-        def opened(self, url: str) -> Iterator[tuple[int, Chunks]]:
-            everybody.wait()
-            with super().opened(url) as found:
-                yield found
-
-    entry = json.loads(referring().headers.claim.model_dump_json())  # type: ignore[union-attr]
-    sigmf = json.dumps({"global": {"core:datatype": "ci8", "core:num_channels": 7}})
-    delivery = with_headers({"claim": json.dumps([entry] * 7), "sigmf": sigmf})
-    delivery = await redeemed(claims(Meeting()), delivery)
-    assert delivery.error is None
-    assert len(delivery.dataset) == 7 * len(BODY)
-
-
-def test_disk_read_error_raises_claim_unavailable(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_disk_read_error_raises_claim_unavailable(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An I/O error is reported as retriable instead of as an internal error."""
 
-    def read(*_: object) -> bytes:
+    def fail(*_: object) -> bytes:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     stores = ClaimStores.of([f"file://{folder}/iq"])
     claim = Claim(url=f"file://{folder}/iq/deep/x", size=len(BODY), sha256=hashlib.sha256(BODY).hexdigest())
-    monkeypatch.setattr(os, "read", read)
+    monkeypatch.setattr(os, "read", fail)
     with pytest.raises(ClaimUnavailable, match="Input/output error"):
-        stores.read(claim, None, time.monotonic() + 60)
+        await read(stores, claim)
 
 
 @pytest.mark.parametrize(
@@ -258,7 +253,7 @@ async def test_mismatch_error_omits_the_actual_size_and_digest_of_the_dataset() 
         ("{0}/shared/x", None, True),
     ],
 )
-def test_user_placeholder_restricts_each_publisher_to_its_own_prefix(
+async def test_user_placeholder_restricts_each_publisher_to_its_own_prefix(
     url: str, publisher: str | None, tmp_path: Path, *, followed: bool
 ) -> None:
     """`{user}` expands to the broker-validated user. Anonymous jobs can read only shared prefixes."""
@@ -269,10 +264,10 @@ def test_user_placeholder_restricts_each_publisher_to_its_own_prefix(
     stores = ClaimStores.of([f"file://{tmp_path}/iq/{{user}}", f"file://{tmp_path}/shared"])
     claim = Claim(url="file://" + url.format(tmp_path), size=len(BODY), sha256=hashlib.sha256(BODY).hexdigest())
     if followed:
-        assert stores.read(claim, publisher, time.monotonic() + 60) == BODY
+        assert await read(stores, claim, publisher) == BODY
     else:
         with pytest.raises(ClaimRefused):
-            stores.read(claim, publisher, time.monotonic() + 60)
+            await read(stores, claim, publisher)
 
 
 async def test_all_claim_checks_are_rejected_without_an_allow_list() -> None:
@@ -293,52 +288,21 @@ async def test_slow_fetch_does_not_delay_other_jobs() -> None:
     under_test.take(plain, order.append)
     assert order == [plain]
     await under_test.drain()
-    assert order == [plain, replace(slow, fetched=Fetched(BODY))]
+    assert [(each.message, each.fetched) for each in order] == [(plain.message, None), (slow.message, Fetched(BODY))]
 
 
-async def test_hanging_object_store_is_reported_as_unavailable_after_the_timeout(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_hanging_object_store_is_reported_as_unavailable_after_the_timeout() -> None:
     """If the object store hangs, the job fails when its download times out.
 
     The timeout counts as progress for the worker's liveness check.
     """
-    monkeypatch.setattr("worker.jobs.claims._MARGIN_S", 0.0)
-    gate = Event()
+    gate = asyncio.Event()
     under_test = claims(SlowStore(gate=gate), timeout_s=0.01)
     before, delivery = under_test.progress_at, referring()
     delivery = await redeemed(under_test, delivery)
     gate.set()
     assert isinstance(delivery.error, ClaimUnavailable)
     assert under_test.progress_at > before
-
-
-async def test_unresponsive_s3_server_times_out_as_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A server that accepts the connection but never responds delays a job only until its timeout."""
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        port = silent.getsockname()[1]
-        for name, value in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{port}"}).items():
-            monkeypatch.setenv(name, value)
-        stores = ClaimStores.of(["s3://jobs"])
-        delivery = referring()
-        under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=0.5)
-        delivery = await redeemed(under_test, delivery)
-    assert isinstance(delivery.error, ClaimUnavailable)
-
-
-async def test_object_size_lookup_counts_as_progress_for_the_liveness_check() -> None:
-    """Looking up an object's size counts as progress for the liveness check.
-
-    A claim without a size needs two requests, and each of them may take the full timeout.
-    """
-    store, place = SlowStore(delay_s=0.1), ("s3://jobs/iq/",)
-    stores = ClaimStores(place, {"s3://": store}, immutable=place)  # type: ignore[dict-item]
-    under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=60.0)
-    before, delivery = under_test.progress_at, referring(size=None, sha256=None)
-    fetching = asyncio.create_task(redeemed(under_test, delivery))
-    await until(lambda: len(store.requested) == 2)
-    assert under_test.progress_at > before
-    assert (await fetching).dataset == BODY
 
 
 async def test_fetch_waits_for_room_in_the_memory_budget() -> None:
@@ -352,7 +316,7 @@ async def test_fetch_waits_for_room_in_the_memory_budget() -> None:
     first, lost = await redeemed(under_test, referring()), referring()
     for delivery in (lost, referring()):
         under_test.take(delivery, done.append)
-    await until(lambda: len(under_test._budget._waiting) == 2)
+    await until(lambda: len(under_test._memory._large._waiting) == 2)
     lost.session.lost.set()
     under_test.forget([first])
     await under_test.drain()
@@ -368,16 +332,19 @@ async def test_fetched_delivery_is_freed_without_garbage_collection(body: bytes)
     assert (delivery.error is None) == (body == BODY)
     kept = ref(delivery.message)
     del delivery
-    await until(lambda: kept() is None, "the fetching thread to drop its finished call")
+    await until(lambda: kept() is None, "the finished tasks to be dropped")
 
 
-async def test_referenced_datasets_are_not_fetched_after_the_amqp_session_is_lost() -> None:
+async def test_referenced_datasets_are_not_fetched_after_the_amqp_session_is_lost(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The datasets of jobs from a lost AMQP session are not downloaded.
 
     The broker will redeliver these jobs, so their data would be downloaded twice.
     """
-    store = SlowStore(gate=Event())
-    under_test, done = claims(store, memory_bytes=40 * len(BODY)), []
+    monkeypatch.setattr("worker.jobs.claims.TURN_S", 3600)
+    store = SlowStore(gate=asyncio.Event())
+    under_test, done = claims(store, memory_bytes=1000 * len(BODY)), []
     deliveries = [referring() for _ in range(3 * FETCHES_AT_ONCE)]
     for delivery in deliveries:
         under_test.take(delivery, done.append)
@@ -390,24 +357,16 @@ async def test_referenced_datasets_are_not_fetched_after_the_amqp_session_is_los
     assert sum(isinstance(delivery.error, ClaimUnavailable) for delivery in done) == 2 * FETCHES_AT_ONCE
 
 
-async def test_fetch_timeout_excludes_time_spent_waiting_for_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The time limit of a fetch starts when it gets a thread."""
-    store, limits, read = SlowStore(gate=Event()), [], ClaimStores.read
-
-    def read_and_record_limit(*arguments):
-        limits.append(arguments[-1])
-        return read(*arguments)
-
-    monkeypatch.setattr(ClaimStores, "read", read_and_record_limit)
-    under_test, done = claims(store, timeout_s=60.0), []
-    for _ in range(2 * FETCHES_AT_ONCE):
-        under_test.take(referring(), done.append)
-    await until(lambda: len(store.requested) == FETCHES_AT_ONCE)
-    freed = time.monotonic()
-    store.gate.set()
+async def test_timeout_counts_only_time_with_the_store() -> None:
+    """Loading the store's client and waiting for memory may each take longer than the timeout."""
+    under_test, done = claims(SlowStore(set_up_s=1.1), memory_bytes=len(BODY), timeout_s=1.0), []
+    first = await redeemed(under_test, referring())
+    under_test.take(referring(), done.append)
+    await until(lambda: under_test._memory._large._waiting)
+    await asyncio.sleep(1.1)
+    under_test.forget([first])
     await under_test.drain()
-    assert [delivery.error for delivery in done] == [None] * 2 * FETCHES_AT_ONCE
-    assert min(limits[FETCHES_AT_ONCE:]) >= freed + 60.0
+    assert (first.error, done[0].error) == (None, None)
 
 
 async def test_drain_waits_for_fetches_in_progress() -> None:
@@ -422,14 +381,14 @@ async def test_delivery_withdrawn_for_requeueing_is_not_processed() -> None:
     """`withdraw` returns the pending deliveries for requeueing, and their memory is freed."""
     order: list[Delivery] = []
     slow = referring()
-    gate = Event()
+    gate = asyncio.Event()
     under_test = claims(SlowStore(gate=gate))
     under_test.take(slow, order.append)
-    await until(lambda: under_test._budget.used)
+    await until(lambda: under_test._memory.used)
     assert under_test.withdraw() == [slow]
     gate.set()
     await under_test.drain()
-    assert under_test._budget.used == 0
+    assert under_test._memory.used == 0
     assert not order
     under_test.close()
 
@@ -475,15 +434,6 @@ async def test_first_fetch_after_an_idle_period_resets_the_liveness_timer() -> N
     under_test.take(referring(), order.append)
     assert under_test.progress_at < time.monotonic() - 3000, "jobs that keep coming are no progress"
     await until(lambda: len(order) == 2)
-
-
-def test_s3_checksums_default_to_when_required(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The S3 client uses checksums only when required, unless an environment variable overrides this."""
-    for name, value in (LOGIN | {"AWS_REQUEST_CHECKSUM_CALCULATION": "WHEN_SUPPORTED"}).items():
-        monkeypatch.setenv(name, value)
-    config = S3Store()._connected().meta.config
-    assert config.request_checksum_calculation == "when_supported"
-    assert config.response_checksum_validation == "when_required"
 
 
 def test_allowing_a_source_needs_no_other_setting() -> None:

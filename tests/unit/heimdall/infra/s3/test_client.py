@@ -1,0 +1,258 @@
+"""Tests that the S3 client follows boto3's settings, and of what it says when a request fails."""
+
+import json
+import ssl
+import sys
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import trustme
+
+from heimdall.infra.s3 import access
+from heimdall.infra.s3.client import S3Client
+from heimdall.infra.s3.failures import S3Error
+from heimdall_apps.stack.ports import PortLease
+from tests.support.object_store import LOGIN, object_store
+from tests.support.scripted_store import Reply, scripted_store, use_only
+from tests.support.waiting import until
+
+URL = "s3://jobs/iq/x"
+BODY = b"samples"
+
+
+@pytest.fixture
+def store(monkeypatch, tmp_path):
+    """Run a store with one object, and point the environment at it."""
+    monkeypatch.setattr(access, "ATTEMPTS", 1)
+    with scripted_store() as it:
+        it.objects[URL] = BODY
+        use_only(monkeypatch, tmp_path, it.env)
+        yield it
+
+
+async def read(url=URL, client=None):
+    """Return an object's content."""
+    return bytes(await (await (client or S3Client()).open(url)).read())
+
+
+def signer(request):
+    """Return the access key and the region of a request's signature."""
+    key, _, region, *_ = request.headers["Authorization"].partition("Credential=")[2].split("/")
+    return key, region
+
+
+@pytest.mark.parametrize("key", ["a b+c", "a%20b", "a%2Fb", "%2e%2e/x", "a#b?c[d]", "é:*~", "a\\..\\b"])
+async def test_keys_are_used_exactly_as_written(store, key):
+    """Writing and reading take one request each."""
+    client = S3Client()
+    client.put(f"s3://jobs/{key}", BODY)
+    assert store.objects[f"s3://jobs/{key}"] == await read(f"s3://jobs/{key}", client) == BODY
+    assert [request.method for request in store.requests] == ["PUT", "GET"]
+
+
+async def test_connections_are_kept(store):
+    """Most of a series of requests share a connection. One may start just before the previous one has returned it."""
+    client = S3Client()
+    for _ in range(20):
+        await read(client=client)
+    assert len({request.port for request in store.requests}) < 10
+
+
+async def test_profile_gives_credentials_region_and_endpoint(store, monkeypatch, tmp_path):
+    """No variable but AWS_PROFILE is needed."""
+    (tmp_path / "config").write_text(f"[profile site]\nregion = eu-north-1\nendpoint_url = {store.url}\n")
+    (tmp_path / "credentials").write_text(
+        "[site]\naws_access_key_id=mine\naws_secret_access_key=s\naws_session_token=t"
+    )
+    use_only(monkeypatch, tmp_path, {"AWS_PROFILE": "site"})
+    assert await read() == BODY
+    (request,) = store.requests
+    assert (signer(request), request.headers["x-amz-security-token"]) == (("mine", "eu-north-1"), "t")
+
+
+async def test_credential_process_is_run_again_when_its_credentials_expire(store, monkeypatch, tmp_path):
+    """A client that lives longer than its first credentials goes on with new ones."""
+
+    def issue(key):
+        expiry = (datetime.now(UTC) + timedelta(minutes=5)).isoformat()
+        issued = {"Version": 1, "AccessKeyId": key, "SecretAccessKey": "s", "Expiration": expiry}
+        (tmp_path / "issued").write_text(json.dumps(issued))
+
+    async def signs_with(key):
+        await read(client=client)
+        return signer(store.requests[-1])[0] == key
+
+    (tmp_path / "config").write_text(f"[default]\ncredential_process = cat {tmp_path / 'issued'}\n")
+    use_only(monkeypatch, tmp_path, {"AWS_ENDPOINT_URL": store.url})
+    client = S3Client()
+    issue("first")
+    assert await signs_with("first")
+    issue("second")
+    await until(lambda: signs_with("second"))
+
+
+async def test_output_of_a_failing_credential_process_stays_private(store, monkeypatch, tmp_path):
+    """The operator can read it, but it is not in the message that publishers get."""
+    (tmp_path / "config").write_text(f"[default]\ncredential_process = {sys.executable} -c 'exit(\"vault.inner\")'\n")
+    use_only(monkeypatch, tmp_path, {"AWS_ENDPOINT_URL": store.url})
+    with pytest.raises(S3Error, match="CredentialRetrievalError") as raised:
+        await read()
+    assert ("vault.inner" in str(raised.value), "vault.inner" in raised.value.in_full) == (False, True)
+
+
+@pytest.mark.slow
+async def test_role_is_assumed(store, monkeypatch, tmp_path):
+    """Requests are signed with the role's temporary key, and not with that of the source profile."""
+    role = "role_arn = arn:aws:iam::123456789012:role/reader\nsource_profile = own\nregion = eu-south-1\n"
+    (tmp_path / "config").write_text(f"[default]\n{role}")
+    (tmp_path / "credentials").write_text("[own]\naws_access_key_id = test\naws_secret_access_key = test\n")
+    with object_store(tmp_path) as tokens:
+        use_only(monkeypatch, tmp_path, {"AWS_ENDPOINT_URL": tokens.url, "AWS_ENDPOINT_URL_S3": store.url})
+        assert await read() == BODY
+    assert signer(store.requests[0])[0].startswith("ASIA")
+
+
+@pytest.mark.parametrize(
+    ("env", "config", "endpoint"),
+    [
+        ({}, "", "https://jobs.s3.eu-south-1.amazonaws.com"),
+        ({"AWS_USE_DUALSTACK_ENDPOINT": "true"}, "", "https://jobs.s3.dualstack.eu-south-1.amazonaws.com"),
+        ({"AWS_ENDPOINT_URL": "https://s3.test/base/"}, "", "https://s3.test/base/jobs"),
+        ({"AWS_ENDPOINT_URL_S3": "https://s3.test"}, "s3 =\n  addressing_style = virtual", "https://jobs.s3.test"),
+    ],
+)
+def test_bucket_has_the_address_that_boto3_would_use(env, config, endpoint, monkeypatch, tmp_path):
+    """No request is sent to find it."""
+    (tmp_path / "config").write_text(f"[default]\n{config}\n")
+    use_only(monkeypatch, tmp_path, LOGIN | env)
+    assert access.open_bucket("jobs", 1.0).config["endpoint"] == endpoint
+
+
+@pytest.mark.parametrize("status", [301, 400])
+async def test_bucket_in_another_region_is_found(store, status):
+    """The region is learnt once, from the reply or by asking. Reads and writes both follow it."""
+
+    def only_in_the_north(reply):
+        if signer(store.requests[-1])[1] == "eu-north-1":
+            reply.usual()
+        elif status == 301:
+            reply.answer(301, b"", {"x-amz-bucket-region": "eu-north-1"})
+        else:
+            reply.refuse(400, "AuthorizationHeaderMalformed", "<Region>eu-north-1</Region>")
+
+    store.script, client = only_in_the_north, S3Client()
+    assert await read(client=client) == BODY
+    store.requests.clear()
+    assert (await read(client=client), len(store.requests)) == (BODY, 1)
+    S3Client().put("s3://jobs/new", BODY)
+    assert store.objects["s3://jobs/new"] == BODY
+
+
+@pytest.mark.parametrize(
+    ("variables", "is_proxied"),
+    [
+        ({"HTTP_PROXY": "{proxy}"}, True),
+        ({"http_proxy": "127.0.0.1:{proxy_port}"}, True),
+        ({"HTTP_PROXY": "{proxy}", "NO_PROXY": "127.0.0.1:{port}"}, False),
+        ({"HTTPS_PROXY": "{proxy}"}, False),
+        ({"ALL_PROXY": "{proxy}"}, False),
+    ],
+)
+async def test_proxy_is_used_if_boto3_would_use_it(store, variables, is_proxied, monkeypatch):
+    """A proxy is asked for the whole URL, and the store itself only for the path."""
+    with scripted_store() as proxy:
+        proxy.objects[URL] = BODY
+        for name, text in variables.items():
+            monkeypatch.setenv(name, text.format(proxy=proxy.url, proxy_port=proxy.server_port, port=store.server_port))
+        assert await read() == BODY
+    targets = [[request.target for request in each.requests] for each in (proxy, store)]
+    assert targets == ([[f"{store.url}/jobs/iq/x"], []] if is_proxied else [[], ["/jobs/iq/x"]])
+
+
+@pytest.fixture
+def secured(monkeypatch, tmp_path):
+    """Run a store whose certificate is signed by the authority in `ca.pem`."""
+    authority, context = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    with scripted_store(context) as it:
+        it.objects[URL] = BODY
+        use_only(monkeypatch, tmp_path, it.env)
+        yield it
+
+
+@pytest.mark.parametrize("setting", ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "ca_bundle"])
+async def test_private_authority_is_trusted_once_it_is_named(secured, setting, monkeypatch, tmp_path):
+    """Until then, the error says how to name it."""
+    with pytest.raises(S3Error, match=r"unknown authority.*AWS_CA_BUNDLE"):
+        await read()
+    if setting.isupper():
+        monkeypatch.setenv(setting, str(tmp_path / "ca.pem"))
+    else:
+        (tmp_path / "config").write_text(f"[default]\nca_bundle = {tmp_path / 'ca.pem'}\n")
+    assert await read() == BODY
+
+
+async def test_tls_passes_through_a_proxy(secured, monkeypatch, tmp_path):
+    """The proxy sees only the store's address."""
+    with scripted_store() as proxy:
+        monkeypatch.setenv("HTTPS_PROXY", proxy.url)
+        monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
+        assert await read() == BODY
+    assert [request.method for request in proxy.requests] == ["CONNECT"]
+
+
+@pytest.mark.parametrize(("setting", "is_sent"), [("when_required", False), ("WHEN_SUPPORTED", True), ("", False)])
+def test_checksum_is_sent_only_if_asked_for(store, setting, is_sent, monkeypatch):
+    """Some stores refuse checksums."""
+    if setting:
+        monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", setting)
+    S3Client().put(URL, BODY)
+    assert ("x-amz-checksum-sha256" in store.requests[0].headers) == is_sent
+
+
+def without_length(reply):
+    """Answer in chunks."""
+    reply.wfile.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n")
+
+
+def broken_off(reply):
+    """Close the connection in the middle of the content."""
+    reply.begin(200, 100)
+    reply.close_connection = True
+
+
+@pytest.mark.parametrize(
+    ("script", "message", "code"),
+    [
+        (lambda reply: reply.refuse(404, "NoSuchKey"), "HTTP 404 NoSuchKey$", "NoSuchKey"),
+        (lambda reply: reply.refuse(403, "InvalidToken", "<Token-0>secret</Token-0>"), "HTTP 403", "InvalidToken"),
+        (lambda reply: reply.refuse(503, "SlowDown"), "HTTP 503 SlowDown$", "SlowDown"),
+        (lambda reply: reply.answer(404, b"<html>secret</html>"), "HTTP 404 without an S3 error code", None),
+        (without_length, "no Content-Length", None),
+        (broken_off, "the connection failed", None),
+        (Reply.stall, "did not answer in time", None),
+    ],
+)
+async def test_failure_names_its_cause_but_quotes_no_reply(store, script, message, code):
+    """A key that looks like a reply does not change the diagnosis."""
+    url = "s3://jobs/non-2xx status code: 400 <Code>AuthorizationHeaderMalformed</Code><Region>moon</Region>"
+    store.claim(url, BODY, script)
+    with pytest.raises(S3Error, match=message) as raised:
+        await read(url, S3Client(patience_s=0.2 if script is Reply.stall else 60))
+    assert (raised.value.code, "secret" in raised.value.in_full) == (code, False)
+
+
+async def test_store_that_is_down_refuses_the_connection(store, monkeypatch):
+    """The message does not reveal the store's address."""
+    with PortLease.take() as unused:
+        monkeypatch.setenv("AWS_ENDPOINT_URL_S3", f"http://127.0.0.1:{unused.port}")
+        with pytest.raises(S3Error, match=r"^the connection was refused$"):
+            await read()
+
+
+async def test_passing_fault_is_retried(store, monkeypatch):
+    """One throttled request costs no job."""
+    monkeypatch.setattr(access, "ATTEMPTS", 2)
+    store.script = lambda reply: reply.refuse(503, "SlowDown") if len(store.requests) == 1 else reply.usual()
+    assert await read() == BODY

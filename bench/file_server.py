@@ -21,7 +21,7 @@ from typing import Final, cast
 import numpy as np
 import uvloop
 
-from bench.claims.urls import SOURCE, file_at
+from bench.claims.urls import file_at
 from bench.workloads import WORKLOADS, Workload
 from heimdall_apps.stack.ports import PortLease
 from heimdall_apps.stack.process import OwnedProcess
@@ -52,8 +52,6 @@ class FileServer:
             "AWS_SECRET_ACCESS_KEY": "bench",
             "AWS_DEFAULT_REGION": "us-east-1",
             "no_proxy": HOST,
-            "HEIMDALL_CLAIM_SOURCES": SOURCE,
-            "HEIMDALL_CLAIM_IMMUTABLE_SOURCES": SOURCE,
         }
 
 

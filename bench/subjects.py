@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Literal
 
+from bench.claims.urls import SOURCE
 from bench.file_server import FileServer
 from bench.peers import Peer, PeerUnavailable, RunSettings
 from bench.peers.outcomes import READY
@@ -34,6 +35,11 @@ WINDOW_MS: Final = 5.0
 READY_TIMEOUT_S: Final = 120.0
 STOP_TIMEOUT_S: Final = 15.0
 _POLL_S: Final = 0.2
+_CLAIM_SETTINGS: Final = {
+    "HEIMDALL_CLAIM_SOURCES": SOURCE,
+    "HEIMDALL_CLAIM_IMMUTABLE_SOURCES": SOURCE,
+    "HEIMDALL_MEMORY_BUDGET_BYTES": str(2 << 30),  # Leaves room for batches of `MAX_BATCH`, as the peers have.
+}
 
 Kind = Literal["worker", "commit", "script", "queue", "serving"]
 
@@ -195,6 +201,8 @@ def _worker(conditions: RunConditions) -> list[Program]:
         "HEIMDALL_HTTP_PORT": "0",
         "HEIMDALL_INSTANCE": routing_key(conditions.queue),
     }
+    if conditions.workload.by_url:
+        settings |= _CLAIM_SETTINGS
     command = [sys.executable, "-m", "worker", "--processes", str(conditions.processes)]
     return [Program(command, place.stack.worker_env() | settings)]
 

@@ -221,7 +221,7 @@ def _channel_or_fault(file: memoryview | JobError, url: str, declared: Datatype)
 
 
 def _channel(dataset: memoryview, url: str, datatype: Datatype) -> _Channel:
-    if dataset[: len(npy.MAGIC_PREFIX)] == npy.MAGIC_PREFIX:
+    if bytes(dataset[: len(npy.MAGIC_PREFIX)]) == npy.MAGIC_PREFIX:
         name, dataset = _array(dataset, url)
         datatype = Datatype.parse(name)
     if not dataset:

@@ -5,10 +5,13 @@ import hashlib
 import numpy as np
 import pytest
 
+from bench.claims.fetching import Fetcher
+from bench.file_server import file_server
 from bench.traffic.generator import schedule
 from bench.workloads import WORKLOADS
 from heimdall.inference.parsing.reading import read_sigmf
 from heimdall.inference.parsing.recording import decode_capture
+from tests.support.scripted_store import use_only
 
 
 @pytest.mark.parametrize("name", [name for name in WORKLOADS if name != "arrivals"])
@@ -52,3 +55,14 @@ def test_jobs_are_scheduled_at_constant_intervals_on_every_connection() -> None:
     assert due[-1] < 4.0
     for connection in range(20):
         np.testing.assert_allclose(np.diff(due[line == connection]), 20 / 500.0)
+
+
+def test_peers_fetch_the_samples_of_a_job_that_lists_urls(monkeypatch, tmp_path) -> None:
+    """The store's files hold the workload's recordings. Their last sample tells apart jobs of the same recording."""
+    workload = WORKLOADS["claims"]
+    with file_server(workload) as server:
+        use_only(monkeypatch, tmp_path, server.environment)
+        first, again = Fetcher().datasets([workload.sent(b"", number) for number in (1, 65)])
+    frame = 8 * workload.plan.receivers
+    assert first[:-frame] == again[:-frame] == workload.make_bodies(64)[1][:-frame]
+    assert first != again

@@ -281,9 +281,8 @@ async def test_fetching_is_a_stage_of_its_own(claim_station: Station, claims: Pu
     (worker,) = claim_station.workers
     before = value(worker, "heimdall_stage_seconds_count", stage="fetch")
     inline = (await claims.locate()).json["timings_ms"]
-    timings = (await claims.locate(b"", headers=listed(store, "timed", arrays(15)), sigmf=metadata(4))).json[
-        "timings_ms"
-    ]
+    claimed = await claims.locate(b"", headers=listed(store, "timed", arrays(15)), sigmf=metadata(4))
+    timings = claimed.json["timings_ms"]
     assert (await claims.locate(b"", headers=claim("s3://jobs/iq/missing", tone()))).code == "claim_missing"
     assert ("fetch" in inline, timings["fetch"] > 0) == (False, True)
     assert timings["fetch"] + timings["queue"] < timings["total"]

@@ -16,6 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Literal
 
+from bench.claims.urls import SOURCE
+from bench.file_server import FileServer
 from bench.peers import Peer, PeerUnavailable, RunSettings
 from bench.peers.outcomes import READY
 from bench.place import Place, routing_key
@@ -33,6 +35,11 @@ WINDOW_MS: Final = 5.0
 READY_TIMEOUT_S: Final = 120.0
 STOP_TIMEOUT_S: Final = 15.0
 _POLL_S: Final = 0.2
+_CLAIM_SETTINGS: Final = {
+    "HEIMDALL_CLAIM_SOURCES": SOURCE,
+    "HEIMDALL_CLAIM_IMMUTABLE_SOURCES": SOURCE,
+    "HEIMDALL_MEMORY_BUDGET_BYTES": str(2 << 30),  # Leaves room for batches of `MAX_BATCH`, as the peers have.
+}
 
 Kind = Literal["worker", "commit", "script", "queue", "serving"]
 
@@ -62,6 +69,7 @@ class RunConditions:
         queue: queue to consume from.
         max_batch: maximum number of jobs per batch.
         processes: number of processes that compute.
+        files: the store of the workload's files, if its jobs list URLs.
     """
 
     place: Place
@@ -69,6 +77,7 @@ class RunConditions:
     queue: str
     max_batch: int = MAX_BATCH
     processes: int = 1
+    files: FileServer | None = None
 
     def settings(self) -> RunSettings:
         """Convert the benchmark conditions to settings for the baseline script and the competing frameworks."""
@@ -147,10 +156,9 @@ def running(subject: Subject, conditions: RunConditions) -> Iterator[Running]:
     conditions.place.declare(conditions.queue)
     with tempfile.TemporaryDirectory(prefix="heimdall-bench-") as logs:
         programs = subject.programs(conditions)
+        env = {**os.environ, **(conditions.files.environment if conditions.files else {})}
         processes = [
-            OwnedProcess(
-                f"{subject.name}-{number}", program.argv, {**os.environ, **program.env}, Path(logs, f"{number}.log")
-            )
+            OwnedProcess(f"{subject.name}-{number}", program.argv, {**env, **program.env}, Path(logs, f"{number}.log"))
             for number, program in enumerate(programs)
         ]
         it = Running(subject, conditions, processes)
@@ -193,6 +201,8 @@ def _worker(conditions: RunConditions) -> list[Program]:
         "HEIMDALL_HTTP_PORT": "0",
         "HEIMDALL_INSTANCE": routing_key(conditions.queue),
     }
+    if conditions.workload.by_url:
+        settings |= _CLAIM_SETTINGS
     command = [sys.executable, "-m", "worker", "--processes", str(conditions.processes)]
     return [Program(command, place.stack.worker_env() | settings)]
 

@@ -86,6 +86,7 @@ class JobDataset(NamedTuple):
         within: the area in which the job expects the transmitter.
         absent: the (id, reason) of each receiver that the job names, but that has no channel in the dataset.
         clocks: what limits the timing of some receivers, by their ids. The model does not see it.
+        cut: a sentence that says how far the receivers' files were cut to give them one length, if that was far.
     """
 
     datatype: Datatype | None
@@ -104,6 +105,7 @@ class JobDataset(NamedTuple):
     within: Within | None = None
     absent: tuple[tuple[str, str], ...] = ()
     clocks: Mapping[str, Clock] | None = None
+    cut: str | None = None
 
     @property
     def is_streamed(self) -> bool:

@@ -26,7 +26,7 @@ import heimdall
 from bench.load.jobs import capture_of
 from bench.processes import tree
 from bench.setting import machine
-from bench.workloads import WORKLOADS, Workload
+from bench.workloads import INLINE_IQ, WORKLOADS, Workload
 from deploy.local.command import run_command
 from heimdall.inference.contract.document import METADATA_KEY
 from heimdall.inference.model.files import CONTRACT_NAME, MODEL_NAME
@@ -81,8 +81,7 @@ class Caller:
 def main(argv: Sequence[str] | None = None) -> int:
     """Print a line of figures."""
     parser = argparse.ArgumentParser(prog="python -m bench.large", description=__doc__)
-    with_iq = [name for name, workload in WORKLOADS.items() if workload.plan.n_samples]
-    parser.add_argument("--workload", choices=with_iq, default="convnext")
+    parser.add_argument("--workload", choices=INLINE_IQ, default="convnext")
     parser.add_argument("--swaps", type=int, default=3)
     parser.add_argument("--processes", type=int, default=1)
     parser.add_argument("--bursts", action="store_true", help=f"also time bursts of 1 to {_LARGEST_BURST} calls")

@@ -10,13 +10,12 @@ from heimdall.numerics.geo.wgs84 import distance_m
 
 ROOM_M: Final = 50.0
 """Size up to which a network may be indoors. Its receivers may then be on the ceiling, and hear nothing far away."""
-REACH_RADII, _FARTHEST_GROUND_WAVE_M = 50.0, 500e3
+REACH_RADII, _FARTHEST_GROUND_WAVE_M = 75.0, 500e3
 """How far from a network its transmitter is sought. No small network hears one beyond an airliner's horizon."""
-_GROUND_RANGE_M_HZ: Final = 45e3 * 868e6
-"""Range along the ground times the frequency. For one link budget, the range in free space falls as 1/frequency.
-
-At 868 MHz it is 45 km, the horizon between two masts of 30 m. At 433 MHz it is 90 km.
-"""
+_HORIZON_M: Final = 45e3
+"""The horizon between two masts of 30 m. A strong transmitter reaches it at any frequency."""
+_BENDING_HZ: Final = 868e6
+"""Frequency below which a signal bends beyond the horizon, in proportion to its wavelength: to 90 km at 433 MHz."""
 _LOWEST_UHF_HZ: Final = 300e6
 """Frequency below which that range is no bound, because the troposphere often carries a signal far beyond it."""
 _LEAST_BASELINES: Final = 10.0
@@ -36,11 +35,14 @@ def is_out_of_reach(place: Estimate, evidence: Evidence, fix: Estimate) -> bool:
 
 
 def _ground_range_m(evidence: Evidence, fix: Estimate) -> float:
-    """Return the range of a ground path at UHF and above. Others have none, and a fix beyond it refutes it."""
+    """Return the range of a stated ground path at UHF and above. A fix beyond it refutes it.
+
+    A ground path that is only assumed has none, because the transmitter may be on a mountain.
+    """
     prior, frequency_hz = evidence.prior, evidence.job.center_frequency_hz
-    if prior.propagation != "ground" or not frequency_hz or frequency_hz < _LOWEST_UHF_HZ:
+    if prior.propagation != "ground" or not prior.stated or not frequency_hz or frequency_hz < _LOWEST_UHF_HZ:
         return MAX_PRIOR_M
-    range_m = max(_GROUND_RANGE_M_HZ / frequency_hz, _LEAST_BASELINES * prior.baseline_m)
+    range_m = max(_HORIZON_M * max(_BENDING_HZ / frequency_hz, 1.0), _LEAST_BASELINES * prior.baseline_m)
     return min(range_m, MAX_PRIOR_M) if _from_network_m(fix, evidence) <= range_m else MAX_PRIOR_M
 
 

@@ -325,6 +325,7 @@ class Fit:
             averaging: the weights as a column that adds up to 1.
         """
         normal, height, point, axes, rows = at
+        length = self._arrival - rows.take([3])
         # Subtracting the weighted mean over the receivers eliminates the time of transmission.
         rows = rows - rows @ averaging
         _, residual = rows.split(3, 1)
@@ -347,7 +348,7 @@ class Fit:
         # Rounding must not make the matrix singular if the receivers determine only one direction.
         covariance = _inverse(information * (1 + _ROUNDING * np.eye(3)) + priors * np.eye(3))
 
-        step = covariance @ gradient
+        step = _with_curvature(covariance @ gradient, covariance, (residual * weight / length).sum())
         level, up = step.split(2, 1)
         planned = Step.of(
             normal=axes.transposed() @ level / MEAN_RADIUS_KM, height=up, sigmas=step.dot(gradient).op("Abs").sqrt()
@@ -416,6 +417,18 @@ def lowest(cost: Symbol) -> Symbol:
 def pick(candidates: Symbol, index: Symbol) -> Symbol:
     """Select one candidate of each batch item."""
     return candidates.op("GatherND", index, batch_dims=1)
+
+
+def _with_curvature(step: Symbol, covariance: Symbol, slack: Symbol) -> Symbol:
+    """Add the second derivative in height to a Gauss-Newton step, by the Sherman-Morrison formula.
+
+    Level with the receivers, the paths have no slope in height. A fit that wants shorter paths would swing about there.
+
+    Args:
+        slack: the weighted sum of residual / length. It is negative if shorter paths would fit better.
+    """
+    curvature, upwards = (0.0 - slack).at_least(0.0), covariance.take([2], -1)
+    return step - upwards * (step.take([2]) * curvature / (upwards.take([2]) * curvature + 1.0))
 
 
 def _entries(matrix: Symbol, *places: tuple[int, int]) -> Symbol:

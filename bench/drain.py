@@ -51,7 +51,7 @@ class Drain:
     cpu_us: float
     broker_cpu_us: float
     store_cpu_us: float
-    files_cpu_us: float
+    files_cpu_us: float = 0.0
 
 
 def drain(it: Running, traffic: Traffic, count: int) -> Drain:

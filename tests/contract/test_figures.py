@@ -61,4 +61,4 @@ def test_unknown_step_name_is_rejected(capsys):
     """The error message for an unknown step lists the valid names."""
     with pytest.raises(SystemExit):
         figures.main(["benchmark"])
-    assert "choose from benchmarks, load, reliability" in capsys.readouterr().err
+    assert "choose from benchmarks, load, large, reliability" in capsys.readouterr().err

@@ -27,7 +27,9 @@ STEADY_S: Final = 60.0
 """Uptime after which a process counts as stable, so that its restart backoff is reset."""
 _PAUSE_S: Final = 0.5
 _ENDING: Final = frozenset({signal.SIGTERM, signal.SIGINT})
-_HANDLED: Final = _ENDING | {signal.SIGHUP, signal.SIGCHLD}
+_HANDLED: Final = _ENDING | {signal.SIGHUP, signal.SIGCHLD, signal.SIGALRM}
+_SOONEST_S: Final = 1e-3
+"""Shortest time of an alarm. Zero would cancel it."""
 
 
 @dataclass(slots=True)
@@ -75,8 +77,9 @@ class Supervisor:
         gc.freeze()  # Otherwise a garbage collection in a child copies every page it visits.
         while not self._stopping or any(worker.pid for worker in self._workers):
             self._start_due()
-            if (received := signal.sigtimedwait(_HANDLED, self._pause_s())) is not None:
-                self._on_signal(signal.Signals(received.si_signo))
+            # Not `sigtimedwait`: if this process is suspended beyond the timeout, CPython returns a random signal.
+            signal.setitimer(signal.ITIMER_REAL, self._pause_s())
+            self._on_signal(signal.sigwait(_HANDLED))
             self._reap()
         if self._front.pid:
             os.kill(self._front.pid, signal.SIGKILL)  # It has nothing to finish.
@@ -97,7 +100,7 @@ class Supervisor:
     def _pause_s(self) -> float:
         """Return the number of seconds until the next process start is due."""
         due = min((process.due_at for process in self._missing()), default=time.monotonic() + STEADY_S)
-        return max(0.0, due - time.monotonic())
+        return max(_SOONEST_S, due - time.monotonic())
 
     def _start(self, process: _Process) -> None:
         parent = os.getpid()
@@ -113,7 +116,7 @@ class Supervisor:
             sys.exit(process.work())
         log.info("process.started", process=process.name, pid=process.pid)
 
-    def _on_signal(self, number: signal.Signals) -> None:
+    def _on_signal(self, number: int) -> None:
         if number in _ENDING:
             self._stop()
         elif number == signal.SIGHUP:

@@ -43,6 +43,8 @@ def refuse():
     return 2
 
 supervisor._PAUSE_S = 0.01
+if "impatient" in sys.argv[1]:
+    supervisor.STEADY_S = 0.2
 structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 workers = {name: partial(work, name) for name in sys.argv[1].split(",")}
 if "bad" in workers:
@@ -99,6 +101,19 @@ def lives(pid: int) -> bool:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return False
+
+
+def test_supervisor_survives_a_suspension_beyond_its_wait():
+    """As after Ctrl-Z and `fg`. It then still restarts a worker that ends."""
+    with running("impatient") as it:
+        it.until("front", "impatient")
+        for _ in range(3):
+            it.process.send_signal(signal.SIGSTOP)
+            time.sleep(0.3)
+            it.process.send_signal(signal.SIGCONT)
+            os.kill(it.pids["impatient"][-1], signal.SIGKILL)
+            it.until("impatient")
+        assert it.process.poll() is None
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])

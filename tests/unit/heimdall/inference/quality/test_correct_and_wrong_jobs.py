@@ -126,6 +126,24 @@ def test_aircraft_is_covered_by_four_receivers_in_its_band(height_m):
     assert is_right(fix, CITY)
 
 
+def test_transmitter_on_an_airfield_is_not_called_inconsistent():
+    """Its height is unknown at this frequency, and level with the receivers the paths have no slope in height."""
+    rng = np.random.default_rng(0)
+    layouts = [Layout.random(rng, 4, 1500.0, altitude_m=rng.uniform(200, 215, 4)) for _ in range(60)]
+    jobs = [layout.arrivals(layout.straight_m(200.0), 5.0, rng, center_frequency=1090e6) for layout in layouts]
+    codes = [warning.code for job in jobs for warning in builtin().request(job).warnings]
+    assert codes.count("inconsistent") <= 2
+
+
+def test_transmitter_on_a_hill_is_covered_beyond_the_range_of_a_ground_path():
+    """The job states no path."""
+    rng = np.random.default_rng(0)
+    layouts = [Layout.random(rng, 5, 600.0, distance=(35, 50), altitude_m=200.0) for _ in range(30)]
+    jobs = [layout.arrivals(layout.straight_m(400.0), 10.0, rng, center_frequency=2.44e9) for layout in layouts]
+    covered = [accuracy.covers(builtin().request(job), it.truth, 0.95) for job, it in zip(jobs, layouts, strict=True)]
+    assert sum(covered) >= 25
+
+
 def test_height_is_tried_before_the_receivers_disagree():
     """Some height fits clearly better, but still passes the consistency test."""
     layout = Layout.of(SITES_M, (2e3, -1e3), ORIGIN)
@@ -143,7 +161,8 @@ def test_ground_path_at_868_mhz_bounds_the_ellipse_and_its_candidates():
     for _ in range(20):
         stamps = zip(layout.receivers(1500.0), layout.ground_m() / METRES_PER_NS + rng.normal(0, 1500, 4), strict=True)
         receivers = [entry | {"arrival_ns": ns} for entry, ns in stamps]
-        fix = builtin().request(heimdall.Arrivals(receivers=receivers, center_frequency=868e6))
+        job = heimdall.Arrivals(receivers=receivers, center_frequency=868e6, transmitter={"propagation": "ground"})
+        fix = builtin().request(job)
         assert fix.ellipse.semi_major_m < 100e3
         for place in (candidate.position for candidate in fix.candidates):
             assert accuracy.covers(fix, (place.latitude, place.longitude), 0.95, 1.2)

@@ -161,7 +161,7 @@ class OnnxSession:
             return None
         return (
             f"The likely cause is {_TF32} in HEIMDALL_PROVIDER_OPTIONS, which rounds the operands of products to 10 "
-            "bits: remove it, or make the golden vectors with a larger --atol and --rtol"
+            "bits: remove it, or widen the tolerances with `heimdall model golden --atol … --rtol …`"
         )
 
     def _refuse_missing(self) -> None:

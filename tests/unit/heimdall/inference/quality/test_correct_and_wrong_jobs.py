@@ -176,7 +176,7 @@ def test_three_unnamed_files_need_a_stated_order(tmp_path):
     for file in files:
         noise(rng, 2000).astype("<c8").tofile(file)
     reading = heimdall.ReadOptions(sample_rate=RATE_HZ, capture_time="2026-01-01T00:00:00Z", receivers=table)
-    with pytest.raises(heimdall.CaptureError, match="in_order=True"):
+    with pytest.raises(heimdall.CaptureError, match=r"ReadOptions\.in_order"):
         heimdall.load_together(files, reading)
     for stated in (replace(reading, in_order=True), replace(reading, receivers=list(reading.receivers))):
         assert [each.id for each in heimdall.load_together(files, stated).capture.receivers] == ["roof", "hill", "dam"]

@@ -116,8 +116,8 @@ class JobQuery(BaseModel):
     in_order: bool = Field(
         False,
         description=(
-            "Whether each uploaded `file` whose name matches no receiver is in the order of the table's rows. Three "
-            "such files need this."
+            "Whether each uploaded `file` is in the order of the table's rows. Three files whose names match no "
+            "receiver need this. Names that contradict it are refused."
         ),
     )
     start_s: Annotated[float, Field(ge=0, allow_inf_nan=False)] = Field(

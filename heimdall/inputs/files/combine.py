@@ -215,19 +215,20 @@ def _lacks_only_receivers(named: Sequence[Receiver | None], receivers: Sequence[
 
 def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]:
     """Match files and the user's receivers by name, or else by order."""
-    named = _named(files, options.receivers)
+    named, titles = _named(files, options.receivers), [captures[0].title for captures in files]
+    options.require_names_in_order(titles, named)
     matched = [receiver for receiver in named if receiver is not None]
     if len(matched) == len(files) and _count(named) > 1:
         return _aligned(files, matched, options, "")
     if not matched and len(files) == len(options.receivers):
-        options.require_known_order([captures[0].title for captures in files])
+        options.require_known_order(titles)
         return _aligned(
             files,
             options.receivers,
             options,
             "no file name contains a receiver's name, so the files are assigned in order: ",
         )
-    unnamed = [captures[0].title for captures, receiver in zip(files, named, strict=True) if receiver is None]
+    unnamed = [title for title, receiver in zip(titles, named, strict=True) if receiver is None]
     if _lacks_only_receivers(named, options.receivers):
         first, *others = _aligned(list(compress(files, named)), matched, options, "")
         notes = [
@@ -237,7 +238,7 @@ def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]
         return [replace(first, notes=(*first.notes, *notes)), *others]
     names = ", ".join(" or ".join(names_of(receiver)) for receiver in options.receivers)
     raise CaptureError(
-        f"{', '.join(unnamed or [captures[0].title for captures in files])}: cannot match {len(files)} files to "
+        f"{', '.join(unnamed or titles)}: cannot match {len(files)} files to "
         f"{len(options.receivers)} receivers: put one receiver's id ({names}) into each file's name, or give exactly "
         "one file per receiver, in the table's order and with no id in any name"
     )

@@ -144,8 +144,8 @@ class ReadOptions:
         band_hz: the signal's band edges as radio frequencies. If that band lies outside the recording, the edges are
             taken as offsets from the centre frequency.
         time_sigma_ns: the clock standard deviation to assume for receivers that do not specify one.
-        in_order: whether files whose names match no receiver are in the order of the table's rows. Three such files
-            are refused without it, because three receivers cannot reveal a wrong order.
+        in_order: whether the files are in the order of the table's rows. Names that contradict it are refused. Three
+            files whose names match no receiver need it, because three receivers cannot reveal a wrong order.
     """
 
     sample_rate: float | None = None
@@ -176,6 +176,30 @@ class ReadOptions:
                     f"{', '.join(names)}: the names do not match the receivers of the table "
                     f"({', '.join(receiver.id for receiver in self.receivers)}), and three receivers cannot reveal a "
                     "wrong order. Put a receiver's id into each name. If they are in the table's order, give ",
+                    option.IN_ORDER,
+                )
+            )
+
+    def require_names_in_order(self, names: Sequence[str], named: Sequence[Receiver | None]) -> None:
+        """Raise CaptureError if `in_order` is stated, but these recordings are named after receivers in another order.
+
+        Either may be the accident: a counter in a name looks like an id, and a shell sorts the files of a pattern.
+        """
+        if not self.in_order:
+            return
+        rows = {at: self.receivers.index(receiver) for at, receiver in enumerate(named) if receiver is not None}
+        if len(names) == len(self.receivers):
+            agree = all(at == row for at, row in rows.items())
+        else:
+            first_appearances = list(dict.fromkeys(rows.values()))
+            agree = first_appearances == sorted(first_appearances)
+        if not agree:
+            pairs = ", ".join(f"{names[at]} is named after {self.receivers[row].id}" for at, row in rows.items())
+            raise CaptureError(
+                Message(
+                    f"{pairs}, which contradicts the stated order of the receivers "
+                    f"({', '.join(receiver.id for receiver in self.receivers)}). If the order is right, put the right "
+                    "receiver's id into each name. If the names are right, leave out ",
                     option.IN_ORDER,
                 )
             )

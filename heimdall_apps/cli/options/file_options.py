@@ -44,7 +44,7 @@ class FileOptions:
         bool,
         _receivers(
             "--in-order",
-            "Files whose names match no receiver are in the order of the table's rows. Three such files need this.",
+            "The files are in the order of the table's rows. Three files whose names match no receiver need this.",
         ),
     ] = False
     time_sigma: Annotated[

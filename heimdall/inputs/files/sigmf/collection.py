@@ -44,9 +44,11 @@ def open_collection(path: Path, options: ReadOptions) -> list[Aligned]:
     if not options.receivers:
         placed = [_with_own_receiver(captures) for captures in opened]
         return align(path.stem, path.stem, files, placed, notes)
-    receivers, note = _given_receivers(path, [captures[0].title for captures in opened], options.receivers)
+    titles = [captures[0].title for captures in opened]
+    receivers, note = _given_receivers(path, titles, options.receivers)
+    options.require_names_in_order(titles, named_in(titles, options.receivers))
     if is_by_order := not isinstance(note, Routine):
-        options.require_known_order([captures[0].title for captures in opened])
+        options.require_known_order(titles)
     placed = [
         [replace(capture, receivers=(receiver,)) for capture in captures]
         for captures, receiver in zip(opened, receivers, strict=True)

@@ -68,6 +68,30 @@ async def test_invalid_transmitter_parameters_give_status_400(ask: AsyncMock, qu
     assert why in answer.json()["detail"]
 
 
+async def post_files(names: list[str], **query: str) -> httpx.Response:
+    """Submit three files with a table of the receivers 1, 2 and 3."""
+    table = b"id,latitude,longitude\n1,45.2,7.5\n2,45.1,7.8\n3,44.9,7.5\n"
+    files = [("receivers", ("sites.csv", table)), *(("file", (f"{name}.cf32", tone())) for name in names)]
+    return await post(files=files, params=query | {"sample_rate": "48k", "capture_time": "2026-01-01T12:00:00Z"})
+
+
+async def test_in_order_assigns_files_whose_names_match_no_receiver(ask: AsyncMock) -> None:
+    """Without the parameter, the error suggests it."""
+    refused = await post_files(["c", "a", "b"])
+    assert (refused.is_client_error, ask.called) == (True, False)
+    assert "in_order=true" in refused.json()["detail"]
+    await post_files(["c", "a", "b"], in_order="true")
+    receivers = json.loads(ask.call_args.args[1].message.headers["sigmf"])["global"]["heimdall:receivers"]
+    assert [receiver["id"] for receiver in receivers] == ["1", "2", "3"]
+
+
+async def test_in_order_is_refused_if_the_names_contradict_it(ask: AsyncMock) -> None:
+    """The counters in the names look like ids."""
+    answer = await post_files(["take_2", "take_3", "take_1"], in_order="true")
+    assert (answer.is_client_error, ask.called) == (True, False)
+    assert "leave out in_order=true" in answer.json()["detail"]
+
+
 async def test_form_part_without_a_file_name_is_kept_as_binary(ask: AsyncMock) -> None:
     """Binary data sent with `curl -F 'dataset=<file'` reaches the job unchanged."""
     await post(files={"metadata": (None, json.dumps(metadata())), "dataset": (None, tone())})

@@ -2,6 +2,7 @@
 
 import json
 import struct
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -95,11 +96,11 @@ def test_files_are_matched_by_receiver_id_or_name(tmp_path, table):
     Digits in a date or counter are not mistaken for an id. The metadata contains the receivers' ids, not their names.
     """
     (tmp_path / "rx").write_text(table)
-    options = ReadOptions(receivers=read_receivers(tmp_path / "rx"), in_order=True)
+    options = ReadOptions(receivers=read_receivers(tmp_path / "rx"))
     by_name = scene([sigmf(tmp_path, f"20240101_{name}_1") for name in NAMES[:3]], options)
     assert ids(by_name) == ids(scene([sigmf(tmp_path, f"20240101_rx0{id_}") for id_ in "312"], options)) == [*"312"]
     assert "Torino" not in json.dumps(by_name.capture.metadata())
-    by_order = scene([sigmf(tmp_path, f"20240101_{name}") for name in "xyz"], options)
+    by_order = scene([sigmf(tmp_path, f"20240101_{name}") for name in "xyz"], replace(options, in_order=True))
     assert any("assigned in order: 20240101_x is 1" in note for note in by_order.notes)
 
 
@@ -116,6 +117,20 @@ def test_name_matching_ignores_case_accents_and_spaces(listed, files):
     """Receiver names match loosely, but never as part of another receiver's longer name."""
     receivers = [receiver(name, latitude=45, longitude=7) for name in listed]
     assert named_in(files, receivers) == receivers
+
+
+@pytest.mark.parametrize("count", [3, 4])
+def test_stated_order_must_agree_with_the_names(tmp_path, count):
+    """That holds for some of the receivers too, and for the streams of a collection."""
+    options, files = replace(LISTED, in_order=True), [sigmf(tmp_path, name) for name in NAMES[-count:]]
+    assert ids(scene(files, options)) == [*NAMES[-count:]]
+    streams = [{"name": file.stem} for file in reversed(files)]
+    collection = tmp_path / "all.sigmf-collection"
+    collection.write_text(json.dumps({"collection": {"core:version": "1.0.0", "core:streams": streams}}))
+    for given in (files[::-1], [collection]):
+        assert ids(scene(given)) == [*reversed(NAMES[-count:])]
+        with pytest.raises(CaptureError, match=r"^Aosta is named after Aosta, .* contradicts the stated order"):
+            scene(given, options)
 
 
 def test_file_that_matches_a_duplicated_receiver_is_rejected(tmp_path):

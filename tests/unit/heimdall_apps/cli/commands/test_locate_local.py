@@ -193,6 +193,37 @@ def test_receivers_option_is_not_suggested_unless_there_is_one_file_per_receiver
     assert "give --receivers" not in ran.stderr
 
 
+def numbered_receivers(names):
+    """Write the table and the files of the receivers 1, 2 and 3. Return the truth, and the command's arguments."""
+    layout = Layout.of([(9e3, 1e3), (-2e3, 8e3), (-8e3, -6e3)], (1e3, 2e3), (48.01234, 9.05678))
+    capture = layout.capture(layout.ground_m())
+    rows = ["id,longitude,latitude"]
+    for number, (name, samples, each) in enumerate(zip(names, capture.array(), capture.receivers, strict=True), 1):
+        samples.tofile(f"{name}.cf32")
+        rows.append(",".join(map(str, (number, *each.geolocation.coordinates[:2]))))
+    Path("numbered.csv").write_text("\n".join(rows))
+    options = f"--receivers numbered.csv --rate {capture.sample_rate} --time 2026-01-01T12:00:00Z --time-sigma 100ns"
+    return layout.truth, f"{options} {' '.join(f'{name}.cf32' for name in names)}"
+
+
+def test_in_order_locates_three_files_whose_names_match_no_receiver():
+    """Without the option, the error suggests it."""
+    truth, given = numbered_receivers("cab")
+    refused = heimdall(f"locate --local {given}")
+    assert (refused.exit_code, "give --in-order" in refused.stderr) == (2, True)
+    assert error_m(json.loads(heimdall(f"locate --local --json --in-order {given}").stdout), *truth) < 200
+
+
+@pytest.mark.parametrize("command", ["locate --local", "calibrate --at 48.03034,9.07012 --out clocks.csv"])
+def test_in_order_is_refused_if_the_names_contradict_it(command):
+    """The counters in the names look like ids, and would give a confident fix at a wrong place."""
+    _, given = numbered_receivers(["take_2", "take_3", "take_1"])
+    ran = heimdall(f"{command} --in-order {given}")
+    assert ran.exit_code == 2
+    assert "take_2.cf32 is named after 2" in ran.stderr
+    assert "leave out --in-order" in ran.stderr
+
+
 def write_scene(samples, repeats=1, datatype="cf32_le", peak=0.5):
     """Write four interleaved channels as `x.sigmf-data`, and return its size."""
     layout = Layout.random(np.random.default_rng(0), 4, 50e3)

@@ -62,9 +62,14 @@ def predicted_bits(rows: Rows, step: float = 0.0, *, jointly: bool = False, piec
 
 def real_signal_bits(rows: NDArray[np.complex128], pieces: int = 1) -> float:
     """Return the joint `predicted_bits` for signals that keep to one axis of the I/Q plane, such as BPSK."""
+    return sum(predicted_bits(axis, jointly=True, pieces=pieces) for axis in principal_axes(rows)) / 2
+
+
+def principal_axes(rows: NDArray[np.complex128]) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
+    """Return each row's values along the direction of the I/Q plane in which it is loudest, and across it."""
     rows = rows - rows.mean(axis=1, keepdims=True)
     turned = rows * np.exp(-0.5j * np.angle(np.square(rows).sum(axis=1, keepdims=True)))
-    return sum(predicted_bits(axis, jointly=True, pieces=pieces) for axis in (turned.real, turned.imag)) / 2
+    return turned.real, turned.imag
 
 
 def histogram_bits(values: NDArray[np.float64], step: float) -> float:

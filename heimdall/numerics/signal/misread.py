@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.numerics.signal.code_length import histogram_bits, predicted_bits, resolution
+from heimdall.numerics.signal.code_length import histogram_bits, predicted_bits, principal_axes, resolution
 from heimdall.wire.sigmf import Datatype
 
 Codes = NDArray[np.uint8]
@@ -36,14 +36,20 @@ _LOUDEST: Final = 0.39
 """RMS, in its own full scales, up to which such a half is clearly not uniform."""
 _CLEARLY_FEWER: Final = 0.06
 """Bits per byte that another datatype must save. Chance saves a third of that among the fewest samples."""
+_FOR_AXES: Final = 0.5
+"""Further bits per byte that it must save as a real signal. Widened samples can reach this, and BPSK saves double."""
 _WRAPPED: Final = 1.75
 """Bits per value that the other signedness must save: it shrinks the signal to 0.3. Loud FSK saves up to 1."""
 _CLIPPED: Final = 0.1
 """Share of the values at the two extremes from which a signal is overdriven. The other sign would make them small."""
 _DISTINCT: Final = 0.25
 """Bits by which I and Q must differ, to be halves of one number."""
+_LOUDER: Final = math.sqrt(2)
+"""Ratio of their amplitudes that shows the same. No receiver's I and Q are out of balance by these 3 dB."""
 _UNLIKE: Final = 1.0
-"""Bits by which they may differ, and still be I and Q: one is then twice as loud as the other."""
+"""Bits by which I and Q of an ordinary signal may differ: one is then twice as loud as the other."""
+_MOST: Final = 0.5
+"""Share of the values that need no high half, from which that half is a sign and not a sample."""
 _RANDOM: Final = 0.18
 """Bits that a component must save to be a signal by itself. The low half of a wider number saves none."""
 _CLEAN_TONE: Final = 0.1
@@ -138,22 +144,36 @@ def _better_datatypes(declared: _Reading, others: Sequence[Datatype], least_savi
 
 def _saves(declared: _Reading, other: _Reading, least_saving: float) -> bool:
     """Return whether the other reading needs fewer bits, although the declared one gets the benefit of the doubt."""
-    needed, ours, theirs = other.ordinary + least_saving, declared.datatype, other.datatype
+    ours, theirs = declared.datatype, other.datatype
     if (ours.component_bytes, ours.endian) == (theirs.component_bytes, theirs.endian) and theirs.kind != "f":
         return _is_wrapped(declared, other)
+    # The histogram of a pair shows how its I and Q depend on each other, so the narrower reading may use that too.
+    is_narrower = theirs.component_bytes < ours.component_bytes
+    needed = (min(other.ordinary, other.along_axes + _FOR_AXES) if is_narrower else other.ordinary) + least_saving
     # The few values of a generator's tone lie far apart in any order of their bytes, so their steps are chance.
     if needed >= declared.ordinary or (ours.component_bytes == theirs.component_bytes and declared.is_few_wide_values):
         return False
-    # Weak values beside a few loud ones shrink as halves too. But I and Q would be alike, and a sign is far cheaper.
-    if theirs.component_bytes < ours.component_bytes and np.ptp(other.component_bits) > _UNLIKE:
+    if is_narrower and not _may_be_pairs(declared, other):
         return False
-    cheaper, dearer = declared.component_bits
-    # A constant envelope ties Q to I, so the two shrink as one wider number. But true halves are not alike.
-    if theirs.component_bytes > ours.component_bytes and dearer - cheaper < _DISTINCT:
+    if theirs.component_bytes > ours.component_bytes and not _may_be_halves(declared):
         return False
-    # I and Q of a real signal differ too, but neither is random, as a low half is.
-    may_be_real = dearer < 8 * ours.component_bytes - _RANDOM
-    return not may_be_real or needed < (cheaper + dearer) / ours.sample_bytes
+    # I and Q of a real signal differ too, but neither is random, as a low half is. Either reading may be such a signal.
+    may_be_real = max(declared.component_bits) < 8 * ours.component_bytes - _RANDOM
+    return not may_be_real or min(needed, other.predicted_apart + least_saving) < declared.apart
+
+
+def _may_be_pairs(declared: _Reading, narrower: _Reading) -> bool:
+    """Weak values beside a few loud ones shrink as pairs too. But one half is then mostly a sign, and far cheaper."""
+    return bool(np.ptp(narrower.component_bits) <= _UNLIKE) or not declared.is_mostly_weak
+
+
+def _may_be_halves(declared: _Reading) -> bool:
+    """A constant envelope ties Q to I, so the two shrink as one wider number. But true halves are not alike.
+
+    Those of clipped values need equally many bits, and differ only in how loud they are.
+    """
+    weaker, louder = declared.component_deviations
+    return bool(np.ptp(declared.component_bits) >= _DISTINCT) or louder > _LOUDER * weaker
 
 
 def _is_wrapped(declared: _Reading, other: _Reading) -> bool:
@@ -187,6 +207,35 @@ class _Reading:
         return min(self.predicted, histogram_bits(self._values, self._step) / self.datatype.component_bytes)
 
     @property
+    def apart(self) -> float:
+        """As a real signal, whose I and Q differ and are stored apart."""
+        return sum(self.component_bits) / self.datatype.sample_bytes
+
+    @property
+    def predicted_apart(self) -> float:
+        """The same without histograms, which gain by chance where another width puts the receivers into I and Q."""
+        return sum(predicted_bits(part, step) for part, step in self._components) / self.datatype.sample_bytes
+
+    @property
+    def along_axes(self) -> float:
+        """As a real signal with any phase at each receiver, such as BPSK."""
+        if not self._is_possible:
+            return math.inf
+        axes = principal_axes(self._values.view(np.complex128)[..., 0])
+        return sum(predicted_bits(axis, self._step) for axis in axes) / self.datatype.sample_bytes
+
+    @property
+    def is_mostly_weak(self) -> bool:
+        """Whether most values lie so close to their receiver's offset that half of their width would hold them."""
+        from_offset = np.abs(self._values - np.median(self._values, axis=1, keepdims=True))
+        return bool(np.mean(from_offset < 2.0 ** (4 * self.datatype.component_bytes - 1)) > _MOST)
+
+    @property
+    def component_deviations(self) -> list[float]:
+        """The standard deviations of I and of Q. The smaller comes first."""
+        return sorted(self._values.std(axis=(0, 1)).tolist())
+
+    @property
     def is_few_wide_values(self) -> bool:
         """Whether a few values recur, although they are so wide that any noise would make them all differ."""
         is_wide = self.datatype.component_bytes >= _WIDEST
@@ -194,9 +243,8 @@ class _Reading:
 
     @cached_property
     def component_bits(self) -> list[float]:
-        """The bits of a value of I and of Q, each by itself. The fewer come first."""
-        parts = ((part, self._step_of(part)) for part in np.moveaxis(self._values, -1, 0))
-        return sorted(min(predicted_bits(part, step), histogram_bits(part, step)) for part, step in parts)
+        """The bits of a value of I and of Q, each by itself."""
+        return [min(predicted_bits(part, step), histogram_bits(part, step)) for part, step in self._components]
 
     @property
     def is_overdriven(self) -> bool:
@@ -206,10 +254,17 @@ class _Reading:
         return bool(at_rail > _CLIPPED * from_rail.size and beside < _CLIPPED * at_rail)
 
     @cached_property
+    def _components(self) -> list[tuple[NDArray[np.float64], float]]:
+        return [(part, self._step_of(part)) for part in np.moveaxis(self._values, -1, 0)]
+
+    @cached_property
     def _step(self) -> float:
         return self._step_of(self._values)
 
     def _step_of(self, values: NDArray[np.float64]) -> float:
+        if self.datatype.component_bytes == 1:
+            # Bytes have few values if they are weak, too. Only a common divisor shows that they were widened.
+            return resolution(values) or float(np.gcd.reduce((values - values.min()).astype(np.int64), None)) or 1.0
         if self.datatype.kind != "f":
             # The low byte of widened samples has few values, however sparse they are.
             return resolution(values) or 256 / np.count_nonzero(np.bincount(values.astype(np.int64).ravel() & 255))

@@ -16,6 +16,7 @@ from heimdall.inference.parsing.recording import IqCapture
 from heimdall.numerics.arrival.searching.faults import Fault
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.signal.channel_layout import FRAMES, has_other_channel_count, is_one_stream, is_ramp
+from heimdall.numerics.signal.channel_multiples import holds_divisor, holds_multiple
 from heimdall.numerics.signal.layouts import Mistake, Rival, rivals, suspected_mistakes
 from heimdall.wire.time import NANOSECONDS
 
@@ -46,6 +47,9 @@ def with_layout_checked(
     samples = capture.samples[:, first:end] if capture.streamed is None else capture.streamed.read(first, end)
     is_whole = capture.streamed is None and capture.windows == 1
     suspected = suspected_mistakes(samples)
+    # Skipping samples folds a wide signal over itself, which looks like a second transmitter.
+    if measurement.found.second_transmitter:
+        suspected |= Mistake.BACK_TO_BACK | Mistake.CHANNEL_MULTIPLE
     # A part of a dataset shows only how many channels it has.
     may_reorder = is_whole and capture.samples.size <= _MOST_REORDERED
     possible = suspected if may_reorder else suspected & Mistake.CHANNEL_COUNT
@@ -53,16 +57,17 @@ def with_layout_checked(
         if _explains_better(rival, measurement, channels, job, timing):
             return _with_fault(measurement, _FAULTS[rival.mistake], len(channels))
     # A weak signal is hardly predictable in any layout. Its delays, and its receivers' phases, still show these two.
-    # Skipping samples folds a wide signal over itself, which bends the ramp and looks like a second transmitter.
+    # A folded signal bends the ramp.
     has_ramp = is_ramp(list(lags.values()), list(lags), len(capture.receivers))
     are_odd = has_ramp or measurement.found.second_transmitter or max(lags.values()) - min(lags.values()) < 1
     if (are_odd or Mistake.CHANNEL_COUNT in suspected) and has_other_channel_count(samples):
         return _with_fault(measurement, Fault.OTHER_CHANNEL_COUNT, len(channels))
-    if not (are_odd and is_one_stream(samples)):
-        return measurement
-    if not (_correlates_back_to_back(capture, channels, job, timing) if is_whole else has_ramp):
-        return measurement
-    return _with_fault(measurement, Fault.BACK_TO_BACK, len(channels))
+    seems_one_stream = are_odd and is_one_stream(samples)
+    if seems_one_stream and (_correlates_back_to_back(capture, channels, job, timing) if is_whole else has_ramp):
+        return _with_fault(measurement, Fault.BACK_TO_BACK, len(channels))
+    if (Mistake.CHANNEL_MULTIPLE in suspected and holds_multiple(samples, list(lags))) or holds_divisor(samples, lags):
+        return _with_fault(measurement, Fault.OTHER_CHANNEL_COUNT, len(channels))
+    return measurement
 
 
 def _explains_better(

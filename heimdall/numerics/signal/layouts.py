@@ -6,11 +6,13 @@ receivers still correlate, but at wrong delays. With all I before all Q, for exa
 
 from collections.abc import Iterator
 from enum import Flag, auto
+from functools import cache
 from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from heimdall.numerics.signal.channel_multiples import MULTIPLES
 from heimdall.numerics.signal.code_length import predicted_bits, real_signal_bits
 
 Samples = NDArray[np.complex64]
@@ -55,6 +57,7 @@ class Mistake(Flag):
     PLANAR = auto()
     BACK_TO_BACK = auto()
     CHANNEL_COUNT = auto()
+    CHANNEL_MULTIPLE = auto()
 
 
 class Rival(NamedTuple):
@@ -104,16 +107,23 @@ def suspected_mistakes(samples: Samples) -> Mistake:
         suspected |= Mistake.PLANAR
     # In the dataset's own order, a sample is most like the one that comes a whole frame later.
     stream = samples[:, : _GLANCE_VALUES // count].T.ravel()
-    lags = [0, count, 1, *_other_counts(count)]
-    if len(stream) <= max(lags):
+    lags, longest = _screened_lags(count)
+    if len(stream) <= longest:
         return suspected
-    power, own, *others = (complex(np.vdot(stream[: len(stream) - lag], stream[lag:])) for lag in lags)
+    early = stream[:-longest]
+    length, conjugate = len(early), early.conj()
+    power, own, *others = [complex(conjugate.dot(stream[lag : lag + length])) for lag in lags]
     if own.real < _AT_THE_EDGE * power.real:
         suspected |= Mistake.PLANAR
-    next_one, *later = (abs(other) > abs(own) + _CHANCE * power.real for other in others)
+    by_chance = abs(own) + _CHANCE * power.real
+    next_one, *later = [abs(other) > by_chance for other in others]
     if next_one:
         suspected |= Mistake.PLANAR | Mistake.BACK_TO_BACK
-    return suspected | Mistake.CHANNEL_COUNT | Mistake.PLANAR if any(later) else suspected
+    if any(later[: len(MULTIPLES)]):
+        suspected |= Mistake.CHANNEL_MULTIPLE
+    if any(later[len(MULTIPLES) :]):
+        suspected |= Mistake.CHANNEL_COUNT | Mistake.PLANAR
+    return suspected
 
 
 def rivals(samples: Samples, suspected: Mistake) -> Iterator[Rival]:
@@ -136,7 +146,7 @@ def rivals(samples: Samples, suspected: Mistake) -> Iterator[Rival]:
         if layout.planes >= count and predicted_bits(rows) > ours.separate_bits - _CLEARLY_FEWER:
             continue
         seems_planar = ours.are_alike and layout.mistake is Mistake.PLANAR
-        saving = ours.bits - _fewest_bits(rows, may_be_real=seems_planar)
+        saving = ours.bits - _fewest_bits(rows, may_be_real=seems_planar or layout.mistake is Mistake.BACK_TO_BACK)
         least_saving = ours.least_saving if layout.mistake is Mistake.PLANAR else _CLEARLY_FEWER
         if saving > (-_MUCH_MORE if seems_planar else least_saving):
             compared.append((saving, layout))
@@ -193,6 +203,13 @@ def _alternate_alike(rows: NDArray[np.complex128]) -> bool:
     steps_are_alike = np.abs(within - between) <= _UNLIKE * (power - np.abs(within + between) / 2)
     are_alike = steps_are_alike & (np.abs(i_power - q_power) <= _UNLIKE * power)
     return bool(are_alike.all() and (np.abs(within) > _NOT_CIRCULAR * power).any())
+
+
+@cache
+def _screened_lags(count: int) -> tuple[tuple[int, ...], int]:
+    """Return the lags of the power, a frame, the next value, the multiples and the other counts, and the longest."""
+    lags = (0, count, 1, *(multiple * count for multiple in MULTIPLES), *_other_counts(count))
+    return lags, max(lags)
 
 
 def _other_counts(count: int) -> list[int]:

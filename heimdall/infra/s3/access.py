@@ -8,16 +8,20 @@ import os
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from threading import Thread
+from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 from urllib.parse import urlsplit
 
 import boto3
 import botocore.session
 from botocore.config import Config
-from botocore.exceptions import ClientError, NoCredentialsError
+from botocore.credentials import RefreshableCredentials
+from botocore.exceptions import NoCredentialsError
 from botocore.httpsession import get_cert_path
 from botocore.utils import get_environ_proxies
 from obstore.store import S3Store
+
+from heimdall.infra.s3.failures import DEAD_END
 
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, S3Credential
@@ -30,7 +34,8 @@ _IDLE: Final = timedelta(seconds=15)
 """How long an unused connection is kept. Amazon S3 closes one after about 20 s."""
 _CREDENTIALS_KEPT: Final = timedelta(seconds=1)
 """How long obstore uses credentials before it asks boto3 again. boto3 caches them, and knows when they expire."""
-_EVERY_HOST: Final = "*,0.0.0.0/0,::/0"
+_LAST_MOMENT_S: Final = 60
+"""Time before their expiry from which credentials are no longer used, so that requests wait for new ones."""
 _KEY: Final = "key"
 _EXPRESS_SUFFIX: Final = "--x-s3"
 
@@ -66,17 +71,22 @@ def open_bucket(bucket: str, patience_s: float, region: str | None = None) -> S3
 
 def region_of(bucket: str) -> str | None:
     """Ask the store for a bucket's region. It answers even if the user may not list the bucket."""
-    replies: list[Any] = []
+
+    def stop(response_dict: dict[str, Any] | None, **_: Any) -> None:
+        if response_dict:  # boto3 would follow a redirect, even for ever, and only that is sure to name the region.
+            raise _Intercepted(response_dict["headers"].get("x-amz-bucket-region"))
+
     client = _boto_client(botocore.session.get_session(), None)
-    # boto3 follows the redirect by itself, and only the redirect is sure to name the region.
-    client.meta.events.register("response-received.s3", lambda response_dict, **_: replies.append(response_dict))
-    with suppress(ClientError):
+    client.meta.events.register("response-received.s3", stop)
+    try:
         client.head_bucket(Bucket=bucket)
-    return next(filter(None, (reply["headers"].get("x-amz-bucket-region") for reply in replies if reply)), None)
+    except _Intercepted as intercepted:
+        return cast("str | None", intercepted.args[0])
+    return None
 
 
 class _Credentials:
-    """Hands boto3's current credentials to obstore."""
+    """Hands boto3's credentials to obstore. All requests wait for each call, so a renewal runs in the background."""
 
     refresh_threshold = timedelta(0)
     """How long before their expiry obstore asks for new ones."""
@@ -85,16 +95,27 @@ class _Credentials:
         self._credentials = session.get_credentials()
         if self._credentials is None:
             raise NoCredentialsError
-        self()  # A role is assumed at the first use. That should not happen in one of obstore's few threads.
+        self._current = self._credentials.get_frozen_credentials()  # A role is assumed at the first use.
+        self._renewal: Thread | None = None
 
     def __call__(self) -> S3Credential:
-        current = self._credentials.get_frozen_credentials()
+        if isinstance(self._credentials, RefreshableCredentials) and self._credentials.refresh_needed():
+            if self._credentials.refresh_needed(_LAST_MOMENT_S):
+                self._current = self._credentials.get_frozen_credentials()
+            elif self._renewal is None or not self._renewal.is_alive():
+                self._renewal = Thread(target=self._renew_early, name="aws-credentials", daemon=True)
+                self._renewal.start()
+        current = self._current
         return {
             "access_key_id": current.access_key,
             "secret_access_key": current.secret_key,
             "token": current.token,
             "expires_at": datetime.now(UTC) + _CREDENTIALS_KEPT,
         }
+
+    def _renew_early(self) -> None:
+        with suppress(Exception):  # boto3 has logged it, and the next call tries again.
+            self._current = self._credentials.get_frozen_credentials()
 
 
 def _boto_client(session: Any, region: str | None) -> Any:
@@ -104,21 +125,21 @@ def _boto_client(session: Any, region: str | None) -> Any:
     return boto3.Session(botocore_session=session).client("s3", region_name=region, config=config)
 
 
-class _Addressed(Exception):
-    """Stops a call of boto3 before it is sent. Its argument is the request."""
+class _Intercepted(Exception):
+    """Stops a call of boto3 from one of its events. Its argument is what the event has shown."""
 
 
 def _address(client: Any, bucket: str) -> tuple[str, str]:
     """Return the URL at which boto3 would look for a bucket's objects, and the region for which it would sign."""
 
     def stop(params: dict[str, Any], **_: Any) -> NoReturn:
-        raise _Addressed(params)
+        raise _Intercepted(params)
 
     client.meta.events.register("before-call.s3.GetObject", stop)
     try:
         client.get_object(Bucket=bucket, Key=_KEY)
-    except _Addressed as addressed:
-        (request,) = addressed.args
+    except _Intercepted as intercepted:
+        (request,) = intercepted.args
     region = request["context"].get("signing", {}).get("region") or client.meta.region_name
     return request["url"].removesuffix(f"/{_KEY}"), region
 
@@ -137,6 +158,6 @@ def _connection_options(session: Any, url: str, patience_s: float) -> ClientConf
         options["root_certificate"] = Path(bundle).expanduser().read_bytes()
     if proxy := get_environ_proxies(url).get(scheme):
         options["proxy_url"] = proxy if "://" in proxy else f"http://{proxy}"
-    else:  # Only a proxy of its own keeps obstore from reading the variables, so it gets one that no host uses.
-        options |= {"proxy_url": url, "proxy_excludes": _EVERY_HOST}
+    else:  # Without a proxy, obstore would read the variables itself, and follow a redirect with the session token.
+        options |= {"proxy_url": f"http://{DEAD_END}", "proxy_excludes": urlsplit(url).hostname or ""}
     return options

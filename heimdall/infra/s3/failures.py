@@ -3,13 +3,20 @@
 import re
 from typing import Final, Self
 
+DEAD_END: Final = "127.0.0.1:0"
+"""An address at which nothing can listen. Redirects to other hosts are sent there."""
 _STATUS: Final = re.compile(r"non-2xx status code: (\d{3})")
 _CODE: Final = re.compile(r"<Code>([\w.]{1,64})</Code>")
 _REGION: Final = re.compile(r"<Region>([\w-]{1,64})</Region>")
-_REDIRECTED: Final = "the bucket is in another region"
+_REDIRECTED: Final = "it redirects the request, as to a bucket in another region"
+_NOT_ASCII: Final = "the object's metadata or headers are not ASCII: store it with percent-encoded ones"
 _WRONG_REGION: Final = frozenset({"AuthorizationHeaderMalformed", "IllegalLocationConstraintException"})
 _CAUSES: Final = {
     "BareRedirect": _REDIRECTED,
+    DEAD_END: _REDIRECTED,
+    "contained non UTF-8 characters": _NOT_ASCII,
+    "InvalidLastModified": "its header Last-Modified is not an HTTP date",
+    "NoContentRange": "its reply broke off, and could not be resumed",
     "MissingContentLength": "its reply has no Content-Length: check whether a proxy compresses or re-encodes replies",
     "CaUsedAsEndEntity": "its certificate is that of an authority (CA:TRUE): give it a server's certificate",
     "UnknownIssuer": "its certificate is from an unknown authority: name that authority's file in AWS_CA_BUNDLE",

@@ -175,7 +175,8 @@ class ReadOptions:
                 Message(
                     f"{', '.join(names)}: the names do not match the receivers of the table "
                     f"({', '.join(receiver.id for receiver in self.receivers)}), and three receivers cannot reveal a "
-                    "wrong order. Put a receiver's id into each name. If they are in the table's order, give ",
+                    "wrong order. Put a receiver's id into each name. If they are in the table's order, "
+                    "say so with ",
                     option.IN_ORDER,
                 )
             )

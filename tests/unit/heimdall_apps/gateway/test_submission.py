@@ -79,7 +79,7 @@ async def test_in_order_assigns_files_whose_names_match_no_receiver(ask: AsyncMo
     """Without the parameter, the error suggests it."""
     refused = await post_files(["c", "a", "b"])
     assert (refused.is_client_error, ask.called) == (True, False)
-    assert "in_order=true" in refused.json()["detail"]
+    assert "say so with in_order" in refused.json()["detail"]
     await post_files(["c", "a", "b"], in_order="true")
     receivers = json.loads(ask.call_args.args[1].message.headers["sigmf"])["global"]["heimdall:receivers"]
     assert [receiver["id"] for receiver in receivers] == ["1", "2", "3"]
@@ -89,7 +89,7 @@ async def test_in_order_is_refused_if_the_names_contradict_it(ask: AsyncMock) ->
     """The counters in the names look like ids."""
     answer = await post_files(["take_2", "take_3", "take_1"], in_order="true")
     assert (answer.is_client_error, ask.called) == (True, False)
-    assert "leave out in_order=true" in answer.json()["detail"]
+    assert "leave out in_order" in answer.json()["detail"]
 
 
 async def test_form_part_without_a_file_name_is_kept_as_binary(ask: AsyncMock) -> None:

@@ -1,6 +1,8 @@
 """Tests that the S3 client follows boto3's settings, and of what it says when a request fails."""
 
+import asyncio
 import json
+import os
 import ssl
 import sys
 from datetime import UTC, datetime, timedelta
@@ -89,6 +91,37 @@ async def test_credential_process_is_run_again_when_its_credentials_expire(store
     assert await signs_with("first")
     issue("second")
     await until(lambda: signs_with("second"))
+
+
+async def test_slow_renewal_holds_up_no_request(store, monkeypatch, tmp_path):
+    """The old credentials serve while they are valid. Here the renewal hangs until the test ends it."""
+    expiry = (datetime.now(UTC) + timedelta(minutes=14)).isoformat()
+    issued = json.dumps({"Version": 1, "AccessKeyId": "old", "SecretAccessKey": "s", "Expiration": expiry})
+    source = tmp_path / "issued"
+    source.write_text(issued)
+    (tmp_path / "config").write_text(f"[default]\ncredential_process = cat {source}\n")
+    use_only(monkeypatch, tmp_path, {"AWS_ENDPOINT_URL": store.url})
+    monkeypatch.setattr(access, "_CREDENTIALS_KEPT", timedelta(0))
+    client = S3Client()
+    await client.prepare(URL)
+    source.unlink()
+    os.mkfifo(source)
+    try:
+        assert [await asyncio.wait_for(read(client=client), 60) for _ in range(5)] == [BODY] * 5
+    finally:
+        await asyncio.to_thread(source.write_text, issued)
+        source.unlink()
+
+
+async def test_redirect_to_another_host_is_not_followed(store):
+    """That host would get the session token, and could serve what the allow-list forbids."""
+    with scripted_store() as other:
+        other.objects[URL] = BODY
+        location = f"http://localhost:{other.server_port}/jobs/iq/x"
+        store.script = lambda reply: reply.answer(307, b"", {"Location": location})
+        with pytest.raises(S3Error, match="redirects the request"):
+            await read()
+    assert other.requests == []
 
 
 async def test_output_of_a_failing_credential_process_stays_private(store, monkeypatch, tmp_path):
@@ -229,6 +262,8 @@ def broken_off(reply):
         (lambda reply: reply.refuse(403, "InvalidToken", "<Token-0>secret</Token-0>"), "HTTP 403", "InvalidToken"),
         (lambda reply: reply.refuse(503, "SlowDown"), "HTTP 503 SlowDown$", "SlowDown"),
         (lambda reply: reply.answer(404, b"<html>secret</html>"), "HTTP 404 without an S3 error code", None),
+        (lambda reply: reply.answer(200, BODY, {"Content-Disposition": "Forlì"}), "not ASCII", None),
+        (lambda reply: reply.answer(200, BODY, {"Last-Modified": "2020-01-01"}), "not an HTTP date", None),
         (without_length, "no Content-Length", None),
         (broken_off, "the connection failed", None),
         (Reply.stall, "did not answer in time", None),

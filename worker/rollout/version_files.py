@@ -27,6 +27,7 @@ _WEIGHTS_LIST: Final = f"{NOTES}/weights.json"
 _RECEIPT: Final = f"{NOTES}/rewritten"
 """File with two words: the digest of `model.onnx`, and that of the stored graph from which it was made."""
 _TAKEN: Final = frozenset({MODEL_NAME, CONTRACT_NAME, OVERRIDDEN_NAME, NOTES})
+_URL_SIGNS: Final = frozenset("%#?")
 _REMEMBERED_BYTES: Final = 1 << 24
 """Size from which a file's digest is remembered. A smaller one could change within one tick of its time stamp."""
 _digests: Final[ContextVar[dict[tuple[int, ...], str]]] = ContextVar("digests")
@@ -62,6 +63,16 @@ def check_weights(label: str, folder: Path, weights: Mapping[str, int]) -> None:
         if (size := file.stat().st_size) < needed:
             raise NoWeights(
                 f"the weights of {label} are cut short: {location!r:.200} has {size:,} bytes instead of {needed:,}"
+            )
+
+
+def check_storable(label: str, locations: Iterable[str]) -> None:
+    """Raise NoWeights if a file of weights could not be read back from MLflow under its name."""
+    for location in locations:
+        if location.endswith(".onnx") or not _URL_SIGNS.isdisjoint(location):
+            raise NoWeights(
+                f"{label} takes weights from {location!r:.200}, but in MLflow their name must not end in .onnx, or "
+                "contain %, # or ?: export it again"
             )
 
 

@@ -48,7 +48,7 @@ from worker.rollout.registry.roles import ROLES, TRIAL_ROLES, passed_over, roles
 from worker.rollout.registry.sources import local_path, metrics_of, run_of
 from worker.rollout.registry.uploads import Uploader
 from worker.rollout.room import ANY_ROOM, Room
-from worker.rollout.version_files import check_weights, model_digest, model_files
+from worker.rollout.version_files import check_storable, check_weights, model_digest, model_files
 
 logger = logging.getLogger(__name__)
 
@@ -420,6 +420,7 @@ class Registry:
 
         weights = structure_of(model).weights
         check_weights(str(model), model.parent, weights)
+        check_storable(str(model), weights)
         with ignoring(ALREADY_THERE):
             self._client(creates=True).create_registered_model(self._name)
         files = model_files(model, weights) | ({CONTRACT_NAME: contract} if contract else {})

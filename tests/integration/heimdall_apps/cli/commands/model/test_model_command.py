@@ -393,6 +393,15 @@ def test_register_stores_external_weights(run, model, tmp_path, tracking_uri, na
         assert load_version(directory, record, LoadOptions(2)).label == "1"
 
 
+@pytest.mark.parametrize("location", ["weights.onnx", "a#b.bin"])
+def test_register_refuses_weights_that_could_not_be_read_back(run, model, tmp_path, location):
+    """No version is made that every worker would refuse."""
+    graph = tmp_path / "apart.onnx"
+    onnx.save_model(onnx.load(model), graph, save_as_external_data=True, location=location, size_threshold=0)
+    ran = run("register", graph, "--no-check")
+    assert (ran.exit_code != 0, "export it again" in " ".join(ran.stderr.split())) == (True, True), ran.output
+
+
 def test_version_registered_directly_in_mlflow_can_be_imported(
     run: Run, model: Path, tmp_path: Path, tracking_uri: str, name: str
 ) -> None:

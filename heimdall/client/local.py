@@ -19,9 +19,10 @@ from heimdall.client.steps.queue import is_batch
 from heimdall.client.steps.read import Files, GivenReceivers, read_recording
 from heimdall.client.steps.review import Review
 from heimdall.client.steps.search import Search
-from heimdall.errors import CaptureError, HeimdallError, LocalizationError
+from heimdall.errors import CaptureError, HeimdallError, LocalizationError, ModelRejected
 from heimdall.inference.builtin import BUILTIN
 from heimdall.inference.fields.json_fields import Members
+from heimdall.inference.model.addresses import MLFLOW_SCHEMES, names_builtin
 from heimdall.inputs.files.reading import ReadOptions, options_or_default
 from heimdall.inputs.job.omissions import InputReport, reporting
 from heimdall.inputs.job.transmission import Job, Transmission
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from heimdall.client.band.transmitters import Transmitters
 
 ModelPath = str | os.PathLike[str]
-"""The path of an ONNX file."""
+"""The path of an ONNX file, or `builtin`."""
 _EXTRA: Final = ("onnxruntime", "pyproj", "shapely", "blake3")
 
 
@@ -46,7 +47,13 @@ def load_here(model: ModelPath | None, contract: Path | None = None, name: str |
     require_extra("locating in this process")
     from heimdall.client.in_process.file_model import FileModel  # noqa: PLC0415 - this module imports without the extra
 
-    return Here(FileModel(BUILTIN if model is None else Path(model), contract, name))
+    address = "" if model is None else os.fspath(model)
+    if address.startswith(MLFLOW_SCHEMES):
+        raise ModelRejected(
+            f"{address}: only the commands load a model from MLflow, as in `heimdall locate --model {address}`. In "
+            "Python, give the path of an ONNX file"
+        )
+    return Here(FileModel(BUILTIN if model is None or names_builtin(address) else Path(model), contract, name))
 
 
 class Locator:

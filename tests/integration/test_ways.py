@@ -464,6 +464,6 @@ def test_every_locate_option_supports_arrival_times_or_has_a_compatibility_rule(
     outputs = {*OUTPUTS, "--mark", "--tracks", "--shared-error", "--stale"}
     effective = "--arrivals --tick-rate --counter-period --rx --receivers --time-sigma --freq --propagation --height"
     effective += " --height-sigma --amqp-url --local --model --confidence --session --truth --timeout --job-id --within"
-    effective += " --routing-key --priority --stationary --context"
+    effective += " --routing-key --priority --stationary --context --contract --contract-from --tracking-uri"
     rest = options_of("locate").keys() - in_table - outputs - set(effective.split())
     assert rest == {"files", "--install-completion", "--show-completion"}

@@ -37,11 +37,11 @@ from heimdall.inputs.text.quantities import parse_rate
 from heimdall.inputs.watching.journal import Journal
 from heimdall.inputs.watching.scenes import WAIT_S
 from heimdall.wire.problems import ErrorCode
+from heimdall_apps.cli.commands.backend import BackendOptions
 from heimdall_apps.cli.console.exits import ExitCode, command_app, reporting_errors
 from heimdall_apps.cli.console.messages import progress_bar, showing_log, stderr
 from heimdall_apps.cli.console.report import Report
 from heimdall_apps.cli.options import parameters as p
-from heimdall_apps.cli.options.backend import BackendOptions
 from heimdall_apps.cli.options.band_options import BandOptions
 from heimdall_apps.cli.options.file_options import FileOptions
 from heimdall_apps.cli.options.option_groups import grouped
@@ -188,7 +188,7 @@ def locate(  # noqa: PLR0913 - a command's options
         recordings = Recordings(files or [], reading, limit_bytes, job_id, part.each_capture, input_report)
         if watching.watch:
             raise typer.Exit(run.folders(recordings, watching, band))
-        with naming_all_missing(recordings.files, reading, needs_sigma=backend.model is None):
+        with naming_all_missing(recordings.files, reading, needs_sigma=backend.may_be_builtin):
             code = run.transmitters(recordings, band) if band.all_transmitters else run.files(recordings)
         raise typer.Exit(max(code, ExitCode.USAGE) if UNREADABLE in input_report.left_out else code)
 
@@ -224,7 +224,7 @@ class _Run:
             and report.causes == {ErrorCode.RECEIVER_MISMATCH}
         ):
             more = also_missing(
-                recordings.files, recordings.reading, _NO_RECEIVERS, needs_sigma=self.backend.model is None
+                recordings.files, recordings.reading, _NO_RECEIVERS, needs_sigma=self.backend.may_be_builtin
             )
             self.messages.print(f"{_NO_RECEIVERS}. {for_command(more)}" if more else _NO_RECEIVERS, soft_wrap=True)
         return report.exit_code

@@ -107,12 +107,15 @@ RULES: Final = (
         not_with="--local --model",
     ),
     Rule(
-        "evaluate",
+        "locate evaluate",
         "--contract",
         "the jobs then go to workers, which use their own model's contract",
         needs="--model --local",
     ),
-    Rule("evaluate", "--tracking-uri", "it applies only to a model in MLflow", needs="--model", is_harmless=True),
+    Rule("locate evaluate", "--contract-from", "it applies only to a version in MLflow", needs="--model"),
+    Rule(
+        "locate evaluate", "--tracking-uri", "it applies only to a model in MLflow", needs="--model", is_harmless=True
+    ),
     Rule(
         "locate",
         "--truth",

@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 from bench.accuracy import aircraft
 from heimdall import ReadOptions, Window, load, locate
 from heimdall_apps.cli.main import app
-from heimdall_apps.cli.options import backend
+from heimdall_apps.cli.options import workers
 from tests.support.checkout import ROOT
 from tests.support.networks import Layout
 from tests.support.real_data import real_data
@@ -133,7 +133,7 @@ def test_unreachable_default_broker_suggests_local_mode(monkeypatch):
         line = f"locate --timeout 0.1 --amqp-url {url} scene.sigmf-meta"
         named = heimdall(line).stderr
         assert ("give --local instead" in named, "heimdall up" in named) == (True, False)
-        monkeypatch.setattr(backend, "DEFAULT_URL", url)
+        monkeypatch.setattr(workers, "DEFAULT_URL", url)
         ran = heimdall(line)
     assert (ran.exit_code, "--local" in ran.stderr, "heimdall up" in ran.stderr) == (3, True, True)
 

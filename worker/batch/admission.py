@@ -20,7 +20,6 @@ from heimdall.inference.runs import Item, StepTimes, items_of
 from heimdall.wire.claim import claimed_digest
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.batch.further_faults import with_further_faults
-from worker.jobs.channels import Fetched
 from worker.jobs.delivery import Delivery
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import ModelVersion
@@ -196,7 +195,7 @@ def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
     recording = spec.recording
     try:
         if delivery.fetched and recording.channels < version.model.contract.receivers.min_present:
-            _raise_absent(delivery.fetched)
+            delivery.fetched.raise_absent()
         version.model.admission.check(recording)
         if recording.batch:
             _check_overlap(recording, rules.max_overlap)
@@ -205,13 +204,6 @@ def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
         parsed = AdmittedJob(delivery, spec, version, (), times, body_digest, ())
         return RefusedJob(delivery, spec.identity, version, explained(job_error(error, delivery), delivery), parsed)
     return AdmittedJob(delivery, spec, version, items_of(spec, times), times, body_digest, keys)
-
-
-def _raise_absent(fetched: Fetched) -> None:
-    """Raise the faults of a claim's unusable files, if it has any. They are why the job has too few receivers."""
-    if fetched.absent:
-        first, *others = (fault for _, fault in fetched.absent)
-        raise type(first)(first.detail).joined(others)  # A new one, as another version may raise it too.
 
 
 def _front_keys(version: ModelVersion, recording: JobDataset, body_digest: bytes) -> list[bytes]:

@@ -31,12 +31,6 @@ _THREADS_PER_FOLDER: Final = 16
 """Enough for the files of two usual jobs, on a network file system where each call waits for a reply."""
 _SET_UP_S: Final = 20.0
 """Time limit for loading the S3 libraries and getting the first credentials."""
-_NOT_THERE: Final = frozenset({"NoSuchKey", "NoSuchBucket", "AccessDenied"})
-"""S3 error codes that are treated as a missing object.
-
-S3 denies access to a missing key if the user lacks permission to list the bucket. A status without a code comes from
-something else, such as a proxy, and says nothing about the object.
-"""
 _MISSING: Final = "does not exist, or this worker lacks the permission to read it"
 _SOURCE: Final = re.compile(r"s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](?:/[^\x00-\x1f\x7f]*)?|file:///[^\x00-\x1f\x7f]+")
 USER: Final = "{user}"
@@ -192,7 +186,7 @@ async def _object_content(url: str, opened: Opened) -> memoryview:
 
 
 def _s3_error(url: str, error: S3Error) -> JobError:
-    if error.code in _NOT_THERE:
+    if error.is_missing:
         return ClaimMissing(f"{url} {_MISSING} ({error.code})", is_store_missing=error.code == "NoSuchBucket")
     return ClaimUnavailable(f"{url}: the store failed: {error}")
 

@@ -30,12 +30,12 @@ from heimdall.errors.jobs import (
     MalformedEnvelope,
     TooLarge,
 )
+from heimdall.inference.parsing.channels import Fetched, choose_channels
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.wire.claim import Claim, ClaimHeader, claims_of
 from heimdall.wire.job import SIGMF_CONTENT_TYPE
 from heimdall.wire.problems import ProblemError
 from heimdall.wire.sigmf import MAX_CHANNELS
-from worker.jobs.channels import Fetched, choose_channels
 from worker.jobs.claim_memory import ClaimMemory
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.delivery import Delivery, FetchTime

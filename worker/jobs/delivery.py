@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from pydantic import TypeAdapter, ValidationError
 
 from heimdall.errors.jobs import Expired, JobError, MalformedEnvelope, TooLarge
+from heimdall.inference.parsing.channels import Fetched
 from heimdall.inference.parsing.reading import NO_SIGMF_HEADER, SIGMF_INSTEAD_OF_JSON
 from heimdall.inference.parsing.records import record
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
@@ -33,7 +34,6 @@ from heimdall.wire.problems import ProblemError
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.protocol.message import UNREADABLE, Message
 from worker.amqp.session import AmqpSession
-from worker.jobs.channels import Fetched
 from worker.jobs.encoding import PLAIN, TYPES, decode_body, encoding_of, media_type
 from worker.jobs.reply_to import refuse_reply_to
 

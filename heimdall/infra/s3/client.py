@@ -1,9 +1,10 @@
-"""Read and write S3 objects, with one request each, on connections that are kept."""
+"""List, read and write S3 objects, with one request each, on connections that are kept."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from importlib.util import find_spec
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from heimdall.infra.s3.failures import S3Error
@@ -72,18 +73,30 @@ class S3Client:
                 await self._connect_in_thread(bucket, error)
         return await _open(self._buckets[bucket], key)
 
+    def get(self, url: str) -> memoryview:
+        """Read an object. Blocking."""
+        return self._blocking(url, _get)
+
     def put(self, url: str, content: bytes) -> None:
         """Write an object. Blocking."""
+        self._blocking(url, partial(_put, content=content))
+
+    def objects(self, url: str) -> Iterator[tuple[str, int]]:
+        """List the objects below a prefix, page by page: the rest of each key, and the size. Blocking."""
+        return self._blocking(url.rstrip("/"), _objects)
+
+    def _blocking[Value](self, url: str, request: Callable[[S3Store, str], Value]) -> Value:
+        """Make a request for a key, and repeat it if the bucket is in another region."""
         bucket, key = _split(url)
         if bucket not in self._buckets:
             self._connect(bucket)
         try:
-            _put(self._buckets[bucket], key, content)
+            return request(self._buckets[bucket], key)
         except S3Error as error:
             if not error.is_wrong_region:
                 raise
             self._connect(bucket, error)
-            _put(self._buckets[bucket], key, content)
+        return request(self._buckets[bucket], key)
 
     async def _connect_in_thread(self, bucket: str, redirect: S3Error | None = None) -> None:
         """Run `_connect` once for all callers who need it at the same time."""
@@ -121,6 +134,27 @@ async def _read(reply: GetResult, key: str) -> memoryview:
         return memoryview(await reply.bytes_async())
     except Exception as error:
         raise S3Error.of_request(error, key) from None
+
+
+def _get(store: S3Store, key: str) -> memoryview:
+    try:
+        return memoryview(store.get(key).bytes())
+    except Exception as error:
+        raise S3Error.of_request(error, key) from None
+
+
+def _objects(store: S3Store, prefix: str) -> Iterator[tuple[str, int]]:
+    """Request the first page at once, so that a wrong region shows before the caller iterates."""
+    listed = _listed(store, prefix)
+    return chain(list(islice(listed, 1)), listed)
+
+
+def _listed(store: S3Store, prefix: str) -> Iterator[tuple[str, int]]:
+    try:
+        for found in chain.from_iterable(store.list(prefix or None)):
+            yield found["path"].removeprefix(prefix).removeprefix("/"), found["size"]
+    except Exception as error:
+        raise S3Error.of_request(error, prefix) from None
 
 
 def _put(store: S3Store, key: str, content: bytes) -> None:

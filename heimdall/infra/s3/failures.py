@@ -11,6 +11,12 @@ _REGION: Final = re.compile(r"<Region>([\w-]{1,64})</Region>")
 _REDIRECTED: Final = "it redirects the request, as to a bucket in another region"
 _NOT_ASCII: Final = "the object's metadata or headers are not ASCII: store it with percent-encoded ones"
 _WRONG_REGION: Final = frozenset({"AuthorizationHeaderMalformed", "IllegalLocationConstraintException"})
+_NOT_THERE: Final = frozenset({"NoSuchKey", "NoSuchBucket", "AccessDenied"})
+"""S3 error codes that are treated as a missing object.
+
+S3 denies access to a missing key if the user lacks permission to list the bucket. A status without a code comes from
+something else, such as a proxy, and says nothing about the object.
+"""
 _CAUSES: Final = {
     "BareRedirect": _REDIRECTED,
     DEAD_END: _REDIRECTED,
@@ -62,6 +68,11 @@ class S3Error(Exception):
     def of_settings(cls, error: Exception) -> Self:
         """Wrap an error of boto3. Its text stays private, as it may quote a credential process."""
         return cls(f"the AWS settings or credentials are not usable ({type(error).__name__})", private=str(error))
+
+    @property
+    def is_missing(self) -> bool:
+        """Whether the object does not exist, or may not be read."""
+        return self.code in _NOT_THERE
 
     @property
     def is_wrong_region(self) -> bool:

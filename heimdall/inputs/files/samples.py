@@ -153,12 +153,23 @@ class HeldBytes(_Extents):
         return b"".join(self.spool.read(at, length) for at, length in self._within(first, count))
 
 
+@dataclass(frozen=True)
+class MemoryBytes(_Extents):
+    """Ranges of bytes that are in memory already, read as if they were contiguous."""
+
+    content: bytes
+
+    def read(self, first: int, count: int) -> bytes:
+        """Read `count` bytes, starting at offset `first`. All of the content is returned without a copy."""
+        return b"".join([self.content[at : at + length] for at, length in self._within(first, count)])
+
+
 def pieces_of(file: IO[bytes] | io.BufferedIOBase) -> Iterator[bytes]:
     """Iterate over the rest of a file in chunks."""
     return iter(lambda: file.read(_READ_BYTES), b"")
 
 
-Bytes = FileBytes | HeldBytes
+Bytes = FileBytes | HeldBytes | MemoryBytes
 """Bytes that are read on demand."""
 
 

@@ -7,12 +7,12 @@ import pytest
 
 from heimdall import Capture, LocalizationError, Locator, load
 from heimdall.errors.jobs import ClaimMissing
+from heimdall.inference.parsing.channels import Fetched
 from tests.support import graphs
 from tests.support.checkout import ROOT
 from tests.support.incoming_messages import sigmf_message
 from tests.support.runs import admitted
 from worker.batch.admission import AdmissionRules, admit
-from worker.jobs.channels import Fetched
 from worker.rollout.plan import Rollout
 
 

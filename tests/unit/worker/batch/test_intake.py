@@ -4,12 +4,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from heimdall.inference.parsing.channels import Fetched
 from tests.support.incoming_messages import sigmf_message
 from tests.support.waiting import until
 from worker.batch import intake
 from worker.batch.intake import Intake
 from worker.batch.plan import BatchPolicy
-from worker.jobs.channels import Fetched
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import Claims
 from worker.telemetry.metrics import Metrics

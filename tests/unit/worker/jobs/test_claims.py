@@ -15,6 +15,7 @@ import pytest
 from pydantic import ValidationError
 
 from heimdall.errors.jobs import ClaimMissing, ClaimRefused, ClaimUnavailable, JobError
+from heimdall.inference.parsing.channels import Fetched
 from heimdall.infra.s3.client import Opened
 from heimdall.wire.claim import Claim
 from heimdall.wire.problems import ErrorCode
@@ -23,7 +24,6 @@ from tests.support.models import metadata
 from tests.support.runs import delivered
 from tests.support.waiting import until
 from worker.config import Settings
-from worker.jobs.channels import Fetched
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import FETCHES_AT_ONCE, Claims
 from worker.jobs.delivery import Delivery

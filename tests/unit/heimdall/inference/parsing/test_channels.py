@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 from heimdall.errors.jobs import ClaimMissing, MalformedIq, TooFewSamples, TooLarge
+from heimdall.inference.parsing.channels import choose_channels
 from heimdall.inference.parsing.reading import read_sigmf
 from heimdall.inference.parsing.recording import decode_capture
 from tests.support.models import metadata
-from worker.jobs.channels import choose_channels
 
 IQ = (np.arange(8 * 100).reshape(4, 100, 2) / 2**15).view("<c16")[..., 0]
 """Four channels whose samples all differ, and are exact in every datatype."""

@@ -26,10 +26,10 @@ from heimdall.errors.jobs import (
     TooLarge,
     UnsupportedDatatype,
 )
+from heimdall.inference.parsing.lengths import common_part, short_files
 from heimdall.numerics.signal.datatypes import decode_into
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import Datatype, DatatypeError, SampleRange
-from worker.jobs.lengths import common_part, short_files
 
 _COMMON: Final = Datatype.parse("cf32_le")
 """The datatype to which files of different types are converted. Models compute in it anyway."""
@@ -49,7 +49,7 @@ _CACHED_HEADERS: Final = 64
 
 
 class Fetched(NamedTuple):
-    """The dataset that a job's claim refers to.
+    """The dataset that a job's claim refers to, or that a task folder holds.
 
     Attributes:
         sigmf: the metadata of `dataset`, if the job's own header does not describe it.
@@ -67,6 +67,12 @@ class Fetched(NamedTuple):
         if self.cut and isinstance(error, NoCommonSignal | TooFewSamples):
             return error.joined([TooFewSamples(self.cut)])
         return error
+
+    def raise_absent(self) -> None:
+        """Raise the faults of the unusable files, if there are any. They are why the job has too few receivers."""
+        if self.absent:
+            first, *others = (fault for _, fault in self.absent)
+            raise type(first)(first.detail).joined(others)  # A new one, as another version may raise it too.
 
 
 class _Channel(NamedTuple):

@@ -25,7 +25,7 @@ SECTIONS: Final = {
     "Locate through workers": "BlockingClient HeimdallClient follow Outcomes JobOptions PublishOptions ClaimStore",
     "Results": "LocalizationResult BatchResult Transmitters LocatedTransmitter Track TrackPoint InputReport",
     "Make a job": "Capture receiver Receiver Point Arrivals Arrival Transmission Transmitter Within SampleRange cut",
-    "Read files": "load load_together read_receivers read_arrivals ReadOptions Window Loaded Calibration",
+    "Read files": "load load_together read_tasks read_receivers read_arrivals ReadOptions Window Loaded Calibration",
     "Train a model": "Preprocessor",
     "Errors": "HeimdallError CaptureError InvalidUrl PortUnavailable BrokerUnreachable PublishRefused "
     "StoreUnreachable LocalizationTimeout LocalizationError BadReply ModelRejected Problem ErrorCode",

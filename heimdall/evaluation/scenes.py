@@ -6,6 +6,7 @@ import numpy as np
 from pydantic import BaseModel, ConfigDict
 
 from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.errors.message import for_command
 from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.labels import Label
 from heimdall.evaluation.scoring import Scores
@@ -74,7 +75,7 @@ def failed(name: str, sample: int, why: HeimdallError | Problem) -> FailedScene:
         why = why.problem
     if isinstance(why, Problem):
         return FailedScene(name=name, sample=sample, code=str(why.code), detail=why.detail)
-    return FailedScene(name=name, sample=sample, code=type(why).__name__, detail=printable(str(why)))
+    return FailedScene(name=name, sample=sample, code=type(why).__name__, detail=printable(for_command(why)))
 
 
 def scores_of(scenes: Sequence[LocatedScene]) -> Scores:

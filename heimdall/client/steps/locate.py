@@ -33,6 +33,7 @@ from heimdall.wire.validation import explain
 
 if TYPE_CHECKING:
     from heimdall.client.in_process.file_model import FileModel
+    from heimdall.inference.contract.document import ModelContract
 
 Progress = Callable[[float], None]
 """A progress callback, which receives the fraction of the work that is done."""
@@ -78,6 +79,11 @@ class Here:
     """A backend that locates jobs with a model in this process."""
 
     model: FileModel
+
+    @property
+    def contract(self) -> ModelContract:
+        """The model's contract."""
+        return self.model.model.contract
 
     def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[RawOutcome]:
         """Locate the requests in batches. If resampling is allowed, retry those with the wrong sample rate."""

@@ -154,7 +154,7 @@ class Header:
         hint = ""
         for number, line in enumerate(islice(lines, HEADER_WITHIN), 1):
             for delimiter in _DELIMITERS:
-                cells = next(parsed(csv.reader([line], delimiter=delimiter, skipinitialspace=True), where), [])
+                cells = _cells(line, delimiter, where)
                 fields = _fields(cells, columns)
                 found = [field for field in needed if not {field, *_SUBSTITUTES.get(field, ())}.isdisjoint(fields)]
                 if len(found) == len(needed):
@@ -248,6 +248,17 @@ def read_table(text: str, where: str, columns: Mapping[str, str], needed: Sequen
     for written in parsed(reader, where):
         if row := header.row(written, header.line + reader.line_num):
             yield row
+
+
+def has_header(text: str, where: str, columns: Mapping[str, str], needed: Sequence[str]) -> bool:
+    """Return whether a table has a header with these very fields. See `read_table` for the arguments."""
+    lines = islice(lines_of(text), HEADER_WITHIN)
+    headers = (_cells(line, delimiter, where) for line in lines for delimiter in _DELIMITERS)
+    return any(set(needed).issubset(_fields(cells, columns)) for cells in headers)
+
+
+def _cells(line: str, delimiter: str, where: str) -> list[str]:
+    return next(parsed(csv.reader([line], delimiter=delimiter, skipinitialspace=True), where), [])
 
 
 def fields_of(names: Sequence[str], columns: Mapping[str, str], where: str) -> tuple[list[str | None], dict[str, str]]:

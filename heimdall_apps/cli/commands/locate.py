@@ -16,7 +16,7 @@ from rich.console import Console
 from heimdall.client.options import DEFAULT_TIMEOUT_S, JobOptions
 from heimdall.client.steps.complete import CompletedTransmission
 from heimdall.client.steps.cut import batches_of, count_windows, track_window_s, windows_of
-from heimdall.client.steps.locate import locate_batch
+from heimdall.client.steps.locate import Backend, Here, locate_batch
 from heimdall.client.steps.pool import with_pool
 from heimdall.client.steps.prepare import check_within, job_of, prepared
 from heimdall.client.steps.read import Recordings, Stamps, usable
@@ -25,6 +25,7 @@ from heimdall.client.steps.search import Monitor, Search
 from heimdall.client.transport.job_message import check_job_options, check_truth, context_headers, make_job
 from heimdall.errors import CaptureError
 from heimdall.errors.message import Message, for_command
+from heimdall.evaluation.datasets import DataSet, is_dataset, open_dataset
 from heimdall.inputs.files.load import JOB_BYTES
 from heimdall.inputs.files.missing import also_missing, naming_all_missing
 from heimdall.inputs.files.notes import UNREADABLE
@@ -43,6 +44,7 @@ from heimdall_apps.cli.console.messages import progress_bar, showing_log, stderr
 from heimdall_apps.cli.console.report import Report
 from heimdall_apps.cli.options import parameters as p
 from heimdall_apps.cli.options.band_options import BandOptions
+from heimdall_apps.cli.options.dataset_options import DATASET_HELP, Labels
 from heimdall_apps.cli.options.file_options import FileOptions
 from heimdall_apps.cli.options.option_groups import grouped
 from heimdall_apps.cli.options.outputs import OutputOptions
@@ -62,6 +64,17 @@ _REMEMBERED: Final = 20_000
 With five receivers that each write a file every 30 s, this covers more than a day.
 """
 _watching: Final = p.panel("Watch a folder")
+
+Files = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="FILE",
+        help=(
+            "Recordings: WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ, or any format that `heimdall formats` lists. "
+            f"Use - for raw IQ from standard input. To locate many, give {DATASET_HELP}."
+        ),
+    ),
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,9 +142,10 @@ app = command_app()
 )
 @grouped
 def locate(  # noqa: PLR0913 - a command's options
-    files: p.Files = None,
+    files: Files = None,
     *,
     described: FileOptions,
+    labels: Labels = None,
     within: p.Within = None,
     output: OutputOptions,
     part: PartOptions,
@@ -185,12 +199,32 @@ def locate(  # noqa: PLR0913 - a command's options
         limit_bytes = None if backend.is_local or is_cut else JOB_BYTES
         if is_cut:
             reading = reading.beyond_annotations()
+        if not watching.watch and any(map(is_dataset, files or [])):
+            _check_for_dataset(files or [], part, band, job_id)
+            raise typer.Exit(run.dataset(open_dataset(files or [], reading, labels, input_report)))
+        if labels is not None:
+            raise CaptureError("--labels applies only to a folder of task folders, not to files")
         recordings = Recordings(files or [], reading, limit_bytes, job_id, part.each_capture, input_report)
         if watching.watch:
             raise typer.Exit(run.folders(recordings, watching, band))
         with naming_all_missing(recordings.files, reading, needs_sigma=backend.may_be_builtin):
             code = run.transmitters(recordings, band) if band.all_transmitters else run.files(recordings)
         raise typer.Exit(max(code, ExitCode.USAGE) if UNREADABLE in input_report.left_out else code)
+
+
+def _check_for_dataset(sources: Sequence[str], part: PartOptions, band: BandOptions, job_id: str | None) -> None:
+    """Refuse files beside a data set, and the options that need files."""
+    if file := next((source for source in sources if not is_dataset(source)), None):
+        folder = next(filter(is_dataset, sources))
+        raise CaptureError(f"{folder} is a folder, but {file} is not: give either folders or files")
+    given = {
+        "--all": band.all_transmitters,
+        "--window-ms": part.window_ms is not None,
+        "--each-capture": part.each_capture,
+        "--job-id": job_id is not None,
+    }
+    if refused := [name for name, is_given in given.items() if is_given]:
+        raise CaptureError(f"{refused[0]} cannot be used with a folder: give the files of one recording")
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,6 +262,18 @@ class _Run:
             )
             self.messages.print(f"{_NO_RECEIVERS}. {for_command(more)}" if more else _NO_RECEIVERS, soft_wrap=True)
         return report.exit_code
+
+    def dataset(self, dataset: DataSet) -> ExitCode:
+        """Locate the recordings of a data set, and hold only one batch of them in memory."""
+
+        def batches(backend: Backend) -> Iterator[Sequence[Transmission]]:
+            if isinstance(backend, Here):
+                return batches_of(dataset.transmissions(self.input_report, [backend.contract]))
+            return batches_of(dataset.transmissions(self.input_report, limit_bytes=JOB_BYTES))
+
+        with self.backend.opened(self.options["timeout"]) as backend:
+            count = len(dataset.sigmf_files()) + len(dataset.tasks)
+            return self._locate_with(backend, batches(backend), count, is_table=True).exit_code
 
     def folders(self, recordings: Recordings, watching: WatchOptions, band: BandOptions) -> ExitCode:
         """Locate new recordings in watched folders until Ctrl-C. Recordings without a fix do not fail the command."""
@@ -311,10 +357,21 @@ class _Run:
     def _locate(
         self, batches: Iterable[Sequence[Transmission]], count: int | None, review: Review | None = None
     ) -> Report:
+        with self.backend.opened(self.options["timeout"]) as backend:
+            return self._locate_with(backend, batches, count, review, is_table=review is not None)
+
+    def _locate_with(
+        self,
+        backend: Backend,
+        batches: Iterable[Sequence[Transmission]],
+        count: int | None,
+        review: Review | None = None,
+        *,
+        is_table: bool,
+    ) -> Report:
         done = 0
         with (
-            self.backend.opened(self.options["timeout"]) as backend,
-            self._report(count, is_table=review is not None) as report,
+            self._report(count, is_table=is_table) as report,
             progress_bar(self.messages, "locating", count or 0) as advance,
         ):
 

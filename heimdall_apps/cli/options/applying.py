@@ -46,6 +46,7 @@ RULES: Final = (
     ),
     Rule("locate", "--window-ms", "choose one", not_with="--all"),
     Rule("locate publish", "--truth", "a ground truth is the position of a single transmitter", not_with="--all"),
+    Rule("locate", "--labels", "it selects among stored task folders", not_with="--arrivals --watch"),
     Rule("locate", "--job-id", "a job id names a single job", not_with="--watch"),
     Rule(
         "locate",

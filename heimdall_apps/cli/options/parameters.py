@@ -41,16 +41,6 @@ option, broker, part, output, windows = map(panel, (None, "Broker and job", "Par
 DEFAULT_URL = "amqp://guest:guest@localhost:5672/"
 DEFAULT_REDIS_URL = "redis://localhost:6379/0"
 
-Files = Annotated[
-    list[str] | None,
-    typer.Argument(
-        metavar="FILE",
-        help=(
-            "Recordings: WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ, or any format that `heimdall formats` lists. "
-            "Use - for raw IQ from standard input."
-        ),
-    ),
-]
 URL_HELP = "URL of RabbitMQ. For a cluster, give several URLs separated by spaces."
 Url = Annotated[str, broker("--amqp-url --url URL", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
 ROUTING_KEY_HELP = "Send jobs to the workers with this HEIMDALL_ROUTING_KEY, such as localize.vhf."

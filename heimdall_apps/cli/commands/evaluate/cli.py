@@ -1,6 +1,5 @@
 """`heimdall evaluate DATASET`: measure the accuracy of a model on labelled recordings."""
 
-import asyncio
 import math
 from collections.abc import Sequence
 from pathlib import Path
@@ -12,23 +11,23 @@ import typer
 from rich.console import Console
 from rich.table import Table
 
-from heimdall.client.options import JobOptions, time_limit_s
+from heimdall.client.options import JobOptions
 from heimdall.errors import CaptureError
-from heimdall.errors.message import for_command
 from heimdall.evaluation.gate import Gate, parse_gate
-from heimdall.evaluation.labels import Labelled, find_labelled
-from heimdall.evaluation.locate import ask_all
 from heimdall.evaluation.plots import PlotsUnavailable, draw_all, foreign_plots, remove_plots
 from heimdall.evaluation.report import METRICS, Evaluation, as_document, evaluate, read_report, write_report
 from heimdall.evaluation.scenes import LocatedScene, Scene
+from heimdall_apps.cli.commands.evaluate.asking import Asking, ask, open_recordings
 from heimdall_apps.cli.commands.evaluate.model_choice import EvaluatedModel
+from heimdall_apps.cli.commands.evaluate.printing import print_some
 from heimdall_apps.cli.console.exits import ExitCode, command_app, reporting_errors
-from heimdall_apps.cli.console.messages import progress_bar, silence_amqp, stderr, stdout
+from heimdall_apps.cli.console.messages import showing_log, stderr, stdout
+from heimdall_apps.cli.options.dataset_options import DATASET_HELP, Labels
+from heimdall_apps.cli.options.file_options import FileOptions
 from heimdall_apps.cli.options.option_groups import grouped
 from heimdall_apps.cli.options.parameters import AsJson, JobPriority, option
 
 REPORT: Final = "report.json"
-_SHOWN: Final = 5
 _DIGEST_SHOWN: Final = len("sha256:") + 12
 _TIMEOUT_S: Final = 30.0
 _BEACONS_SENT: Final = (
@@ -37,10 +36,10 @@ _BEACONS_SENT: Final = (
 )
 
 Datasets = Annotated[
-    list[Path],
+    list[str],
     typer.Argument(
         metavar="DATASET",
-        help="Folders of labelled SigMF recordings, or report.json files of earlier runs.",
+        help=f"Labelled recordings: {DATASET_HELP} with --labels. Also report.json files of earlier runs.",
     ),
 ]
 FailIf = Annotated[
@@ -68,6 +67,8 @@ app = command_app()
 def evaluate_command(  # noqa: PLR0913 - a command's options
     datasets: Datasets,
     *,
+    labels: Labels = None,
+    described: FileOptions,
     backend: EvaluatedModel,
     beacons: Beacons = False,
     fail_if: FailIf = None,
@@ -84,23 +85,27 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
         if beacons:
             _check_beacons(backend, datasets)
         _create_output_folder(out)
-        earlier = [scene for path in datasets if path.is_file() for scene in _earlier_scenes(path)]
-        labelled = [recording for path in datasets if not path.is_file() for recording in find_labelled(path)]
+        reports = [source for source in datasets if Path(source).is_file()]
+        earlier = [scene for source in reports for scene in _earlier_scenes(Path(source))]
+        with showing_log(messages) as report:
+            folders = [source for source in datasets if source not in reports]
+            recordings = open_recordings(folders, described, labels, report)
         options: JobOptions = {"timeout": timeout, "resample": True, "priority": priority or "normal"}
-        evaluation = evaluate([*earlier, *_ask(backend, labelled, options, concurrency, messages, beacons=beacons)])
+        (scenes,) = ask(backend, recordings, Asking(options, concurrency, beacons), messages)
+        evaluation = evaluate([*earlier, *scenes])
         if beacons:
             messages.print(_BEACONS_SENT)
         _print_versions(evaluation, messages)
         if out is not None:
-            _write(evaluation, [str(path) for path in datasets], out, messages)
-    raise typer.Exit(_print(evaluation, [str(path) for path in datasets], gates, messages, json=json))
+            _write(evaluation, datasets, out, messages)
+    raise typer.Exit(_print(evaluation, datasets, gates, messages, json=json))
 
 
-def _check_beacons(backend: EvaluatedModel, datasets: Sequence[Path]) -> None:
+def _check_beacons(backend: EvaluatedModel, datasets: Sequence[str]) -> None:
     """Refuse `--beacons` if no job would reach a worker."""
     if backend.is_local:
         raise CaptureError("--beacons sends the recordings to the workers, so it cannot go with --local or --model")
-    if all(path.is_file() for path in datasets):
+    if all(Path(source).is_file() for source in datasets):
         raise CaptureError("--beacons needs a folder of labelled recordings: a report holds none")
 
 
@@ -138,33 +143,6 @@ def _scenes_in(out: Path) -> list[Scene] | None:
     return read_report(report) if report.is_file() and report.stat().st_size else None
 
 
-def _ask(  # noqa: PLR0913 - the command's options
-    backend: EvaluatedModel,
-    labelled: list[Labelled],
-    options: JobOptions,
-    concurrency: int,
-    messages: Console,
-    *,
-    beacons: bool,
-) -> list[Scene]:
-    silence_amqp()
-    notes: list[Sequence[str]] = []
-    with progress_bar(messages, "locating", len(labelled)) as advance:
-
-        def done(more: Sequence[str]) -> None:
-            notes.append(more)
-            advance(len(notes))
-
-        async def run() -> list[Scene]:
-            async with backend.open(min(time_limit_s("timeout", options["timeout"]), 10.0)) as client:
-                at_once = 1 if backend.is_local else concurrency
-                return await ask_all(client, labelled, options, concurrency=at_once, done=done, as_beacons=beacons)
-
-        scenes = asyncio.run(run()) if labelled else []
-    _print_some([note for some in notes for note in some], "", messages, "dim")
-    return scenes
-
-
 def _print_versions(evaluation: Evaluation, messages: Console) -> None:
     """Say so if the figures mix the fixes of several model versions, as they do while a canary serves."""
     errors_m: dict[str, list[float]] = {}
@@ -175,7 +153,7 @@ def _print_versions(evaluation: Evaluation, messages: Console) -> None:
     if len(errors_m) > 1:
         messages.print(f"warning: the figures mix the fixes of {len(errors_m)} model versions:", style="yellow")
         lines = [f"{name}: n={len(own)} median_m={median(own):.1f}" for name, own in errors_m.items()]
-        _print_some(lines, "  ", messages, "yellow")
+        print_some(lines, "  ", messages, "yellow")
 
 
 def _write(evaluation: Evaluation, datasets: list[str], out: Path, messages: Console) -> None:
@@ -197,7 +175,7 @@ def _print(
     evaluation: Evaluation, datasets: Sequence[str], gates: list[Gate], messages: Console, *, json: bool
 ) -> ExitCode:
     without = [f"{scene.name}[{scene.sample}]: {scene.code}: {scene.detail}" for scene in evaluation.failed]
-    _print_some(without, "no fix: ", messages, "red")
+    print_some(without, "no fix: ", messages, "red")
     if json:
         typer.echo(orjson.dumps(as_document(evaluation, datasets), option=orjson.OPT_SERIALIZE_NUMPY))
     else:
@@ -208,13 +186,6 @@ def _print(
     if not json:
         typer.echo(evaluation.line)
     return ExitCode.FAILED if held or evaluation.failed else ExitCode.DONE
-
-
-def _print_some(lines: Sequence[str], head: str, messages: Console, style: str) -> None:
-    for line in lines[:_SHOWN]:
-        messages.print(f"{head}{for_command(line)}", style=style)
-    if len(lines) > _SHOWN:
-        messages.print(f"{head}… and {len(lines) - _SHOWN} more", style=style)
 
 
 def _table(evaluation: Evaluation) -> Table:

@@ -1,18 +1,19 @@
 """`heimdall model`: turn an ONNX file into a version that workers serve."""
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Annotated, NoReturn
+from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
 from heimdall.errors import HeimdallError
 from heimdall.errors.message import for_command
 from heimdall.inputs.files.reading import ReadOptions, Window
+from heimdall.inputs.job.omissions import InputReport
 from heimdall_apps.cli.commands.ctl.options import (
     DEFAULT_NAME,
     DEFAULT_TRACKING_URI,
@@ -30,11 +31,15 @@ from heimdall_apps.cli.commands.model.inputs import NoSuchModel, candidate, cont
 from heimdall_apps.cli.commands.model.solver import SolverOptions
 from heimdall_apps.cli.console.exits import ExitCode, command_app
 from heimdall_apps.cli.console.messages import showing_log, stderr, stdout
+from heimdall_apps.cli.options.dataset_options import DATASET_HELP, Labels
 from heimdall_apps.cli.options.file_options import FileOptions
 from heimdall_apps.cli.options.option_groups import grouped
 from heimdall_apps.cli.options.parameters import DEFAULT_URL, Url, option
 from heimdall_apps.cli.options.timestamp_options import StampOptions
 from worker.rollout.registry import Registry
+
+if TYPE_CHECKING:
+    from heimdall.evaluation.datasets import DataSet
 
 if find_spec("onnxruntime") is None:  # Only the child process imports it, to run the model.
     raise ModuleNotFoundError("No module named 'onnxruntime'", name="onnxruntime")
@@ -198,10 +203,10 @@ def init(  # noqa: PLR0913 - a command's options
         ),
     ] = None,
     recording: Annotated[
-        Path | None,
+        str | None,
         option(
             "--recording FILE",
-            "A recording like those in training, from which the sample rate and the receivers are taken.",
+            "A recording or task folder like those in training. It gives the sample rate and the receivers.",
         ),
     ] = None,
     values: Annotated[
@@ -217,13 +222,13 @@ def init(  # noqa: PLR0913 - a command's options
     target: o.Target,
 ) -> None:
     """Draft a contract from the ONNX graph, and list the values that you must still fill in."""
-    from heimdall_apps.cli.commands.model.recordings import iq_jobs  # noqa: PLC0415 - the file readers import slowly
+    from heimdall_apps.cli.commands.model.recordings import first_job  # noqa: PLC0415 - the file readers import slowly
 
     with _errors(), showing_log(stderr()) as report:
         target.check()
         if recording is None and described != FileOptions():
             raise NoSuchModel("the options that describe a recording, such as --receivers, need --recording")
-        recorded = iq_jobs([recording], described.reading(), report)[0].dataset if recording else None
+        recorded = first_job(_opened([recording], described.reading(), None, report), report) if recording else None
         stated = Stated(preset, recorded, dict(map(parse_value, values or [])))
         # A draft comes from the graph alone, so the contract that it replaces may be out of date.
         replaced = target.output if target.output and target.output.is_file() else None
@@ -238,8 +243,8 @@ def init(  # noqa: PLR0913 - a command's options
 def familiar(  # noqa: PLR0913 - a command's options
     model: o.ModelArgument,
     recordings: Annotated[
-        list[Path],
-        typer.Argument(metavar="RECORDING", help="SigMF recordings like the training data, or their folders."),
+        list[str],
+        typer.Argument(metavar="RECORDING", help=f"Recordings like the training data: SigMF files, {DATASET_HELP}."),
     ],
     *,
     contract: o.Contract = None,
@@ -252,16 +257,19 @@ def familiar(  # noqa: PLR0913 - a command's options
             max=0.5,
         ),
     ] = 0.01,
+    labels: Labels = None,
+    described: FileOptions,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
 ) -> None:
     """Add an out-of-distribution check to the contract, which flags jobs unlike the training data."""
     from heimdall_apps.cli.commands.model.familiar import familiar_contract  # noqa: PLC0415 - its imports take a second
 
-    with _errors():
+    with _errors(), showing_log(stderr()) as report:
         target.check()
+        dataset = _opened(recordings, described.reading(), labels, report)
         with candidate(model, contract, tracking_uri, weights=False) as found:
-            target.write(familiar_contract(found, recordings, false_alarm, stderr()))
+            target.write(familiar_contract(found, dataset, false_alarm, stderr(), report))
 
 
 @app.command(epilog="Exit codes: 0 written; 1 the model does not give the expected outputs; 2 wrong input.")
@@ -269,10 +277,10 @@ def familiar(  # noqa: PLR0913 - a command's options
 def golden(  # noqa: PLR0913 - a command's options
     model: o.ModelArgument,
     recordings: Annotated[
-        list[Path] | None,
+        list[str] | None,
         typer.Argument(
             metavar="RECORDING",
-            help="Recordings like those in jobs, in any format that `heimdall locate` reads, or folders of SigMF.",
+            help=f"Recordings like those in jobs: any files that `heimdall locate` reads, {DATASET_HELP}.",
         ),
     ] = None,
     *,
@@ -303,6 +311,7 @@ def golden(  # noqa: PLR0913 - a command's options
         option("--atol NUMBER", "Absolute tolerance of that comparison, in the outputs' own units.", min=0),
     ] = None,
     add: Annotated[bool, option("--add", "Keep the contract's existing vectors.")] = False,
+    labels: Labels = None,
     described: FileOptions,
     stamps: StampOptions,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
@@ -320,9 +329,9 @@ def golden(  # noqa: PLR0913 - a command's options
             raise NoSuchModel("--start, --samples and --capture choose a part of a recording, not of --arrivals")
         table = (stamps.arrivals, replace(stamps.given(described), report=report)) if stamps.arrivals else None
         reading = ReadOptions() if table else replace(described.reading(), capture=capture, window=Window(start))
+        dataset = _opened(recordings or [], reading, labels, report)
         with candidate(model, contract, tracking_uri) as found:
-            files = tuple(recordings or ())
-            wanted = Wanted(found, files, reading, table, expected, samples, rtol, atol, add, run.limits)
+            wanted = Wanted(found, dataset, table, expected, samples, rtol, atol, add, run.limits)
             document, met = golden_contract(wanted, stderr(), report)
         target.write(document)
     if not met:
@@ -330,6 +339,7 @@ def golden(  # noqa: PLR0913 - a command's options
 
 
 @app.command(epilog="Exit codes: 0 written; 2 wrong input, or no recording is usable.")
+@grouped
 def features(  # noqa: PLR0913 - a command's options
     model: Annotated[
         str,
@@ -338,10 +348,18 @@ def features(  # noqa: PLR0913 - a command's options
             help="A contract file, or a model in any form that `heimdall model check` accepts.",
         ),
     ],
-    recordings: o.Recordings,
+    recordings: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="RECORDING",
+            help=f"SigMF files, such as the jobs that workers save to HEIMDALL_KEEP_TO, {DATASET_HELP}.",
+        ),
+    ],
     *,
     output: Annotated[Path, option("-o --output FILE", "The .npz file to write.")],
     contract: o.Contract = None,
+    labels: Labels = None,
+    described: FileOptions,
     unlabelled: Annotated[bool, option("--unlabelled", "Also include recordings without ground truth.")] = False,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     force: Annotated[bool, option("--force", "Replace the output if it exists.")] = False,
@@ -351,8 +369,10 @@ def features(  # noqa: PLR0913 - a command's options
 
     with _errors():
         o.check_output(output, o.FileKind.TRAINING_SET, force=force)
-        described = contract_at(model, contract, tracking_uri)
-        rows = write_features(described, recordings, output, stderr(), unlabelled=unlabelled)
+        with showing_log(stderr()) as report:
+            dataset = _opened(recordings, described.reading(), labels, report, keeps_all=unlabelled)
+        stated = contract_at(model, contract, tracking_uri)
+        rows = write_features(stated, dataset, output, stderr(), unlabelled=unlabelled)
     stdout(soft_wrap=True).print(f"written: {output}; rows: {rows:,}")
 
 
@@ -412,6 +432,14 @@ def migrate(tracking_uri: TrackingUri = DEFAULT_TRACKING_URI) -> None:
     console.print("The registry is migrated." if migrated else "The registry needs no migration.")
     if copy is not None:
         console.print(f"A backup of its earlier state is in {copy}")
+
+
+def _opened(
+    sources: Sequence[str], reading: ReadOptions, labels: Path | None, report: InputReport, *, keeps_all: bool = False
+) -> DataSet:
+    from heimdall.evaluation.datasets import open_dataset  # noqa: PLC0415 - the file readers import slowly
+
+    return open_dataset(sources, reading, labels, report, keeps_all=keeps_all)
 
 
 def _metric(text: str) -> tuple[str, float]:

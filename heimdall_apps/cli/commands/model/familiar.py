@@ -5,19 +5,23 @@ normal jobs. The score uses signal statistics in decibels, because on a linear s
 between voice and a bare carrier.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import numpy as np
 from rich.console import Console
 
+from heimdall.client.in_process.captures import read_job
+from heimdall.errors.jobs import JobError
+from heimdall.evaluation.datasets import DataSet
 from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.features.familiarity import Floats, fit
 from heimdall.inference.features.receiver_rows import ItemGroup
 from heimdall.inference.features.tensors import FeaturePlan
 from heimdall.inference.model.admission import Admission
 from heimdall.inference.parsing.recording import JobDataset, decode_capture
+from heimdall.inputs.files.reading import ReadOptions
+from heimdall.inputs.job.omissions import InputReport
 from heimdall.numerics.signal.signal_statistics import STATISTICS, job_statistics
 from heimdall_apps.cli.commands.model.inputs import (
     Candidate,
@@ -28,6 +32,7 @@ from heimdall_apps.cli.commands.model.inputs import (
     recording_files,
     validated,
 )
+from heimdall_apps.cli.commands.model.recordings import usable_captures
 
 ENOUGH: Final = 2000
 """Number of held-out jobs needed to set a reliable threshold for out-of-distribution detection.
@@ -36,14 +41,17 @@ With fewer, the threshold for a 1 % false-alarm rate depends on only a handful o
 """
 
 
-def familiar_contract(found: Candidate, recordings: Sequence[Path], false_alarm: float, messages: Console) -> Document:
+def familiar_contract(
+    found: Candidate, dataset: DataSet, false_alarm: float, messages: Console, report: InputReport
+) -> Document:
     """Fit an out-of-distribution check to the recordings, and return the contract with it added or replaced.
 
     Args:
         found: the model and its contract.
-        recordings: representative SigMF recordings, or folders of them. Each sample to locate counts as a job. At least
-            two recordings are needed, because half are held out to set the threshold.
+        dataset: representative recordings. Each sample to locate counts as a job. At least two recordings are needed,
+            because half are held out to set the threshold.
         false_alarm: fraction of in-distribution jobs that may be flagged.
+        report: counts the recordings that are left out.
 
     Raises:
         NoSuchModel: a file cannot be read or is not valid, or there are too few jobs.
@@ -51,8 +59,7 @@ def familiar_contract(found: Candidate, recordings: Sequence[Path], false_alarm:
     document = contract_document(found)
     contract = validated(document)
     try:
-        datasets = (read_recording(meta)[2] for meta in recording_files(recordings))
-        trained, held_out = halves(statistics_of(contract, [recording]) for recording in datasets)
+        trained, held_out = halves(_statistics_of_each(contract, dataset, report))
         changed = with_familiarity(document, trained, held_out, false_alarm)
     except ValueError as error:
         raise NoSuchModel(str(error)) from None
@@ -67,6 +74,18 @@ def familiar_contract(found: Candidate, recordings: Sequence[Path], false_alarm:
             soft_wrap=True,
         )
     return changed
+
+
+def _statistics_of_each(contract: ModelContract, dataset: DataSet, report: InputReport) -> Iterator[list[Floats]]:
+    """Yield the statistics of each recording's jobs. Without options, SigMF recordings are used as they are stored."""
+    if dataset.reading == ReadOptions():
+        yield from (list(statistics_of(contract, [read_recording(meta)[2]])) for meta in recording_files(dataset.paths))
+        return
+    for name, capture in usable_captures(dataset.transmissions(report, [contract]), report):
+        try:
+            yield list(statistics_of(contract, [read_job(capture)[0]]))
+        except JobError as error:
+            report.add("recordings that the model refuses", f"{name}: {error}")
 
 
 def halves(recordings: Iterable[Iterable[Floats]]) -> tuple[Floats, Floats]:

@@ -1,7 +1,7 @@
 """`heimdall model features`: write a model's inputs for many recordings to a file, for training."""
 
 import math
-from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 from rich.console import Console
 
 from heimdall.client.in_process.extraction import FeatureExtractor
+from heimdall.evaluation.datasets import DataSet
 from heimdall.evaluation.examples import Example, ExampleReader, find_recordings, has_ground_truth
 from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.features.tensors import FEATURES_VERSION
@@ -25,12 +26,11 @@ _OWN_ARRAYS: Final = frozenset(
 
 
 def write_features(
-    contract: ModelContract, recordings: Sequence[Path], output: Path, messages: Console, *, unlabelled: bool
+    contract: ModelContract, dataset: DataSet, output: Path, messages: Console, *, unlabelled: bool
 ) -> int:
     """Write the features and ground truths of the recordings to an `.npz` file, and return its number of rows.
 
     Args:
-        recordings: SigMF recordings or collections, or folders of them.
         unlabelled: whether to include recordings without ground truth. They are also included if no recording has one.
 
     Raises:
@@ -40,15 +40,16 @@ def write_features(
         raise NoSuchModel(f"{output}: not a regular file")
     if clashes := sorted(_OWN_ARRAYS & contract.inputs.keys()):
         raise NoSuchModel(f"the input {clashes[0]!r} has the name of another array in the file: rename the input")
-    extractor, files = FeatureExtractor(contract), find_recordings(recordings)
-    reader = ExampleReader(extractor, needs_truth=not unlabelled and any(map(has_ground_truth, files)))
+    extractor, files = FeatureExtractor(contract), find_recordings(dataset.paths)
+    has_labels = bool(dataset.labels) or any(map(has_ground_truth, files))
+    reader = ExampleReader(extractor, needs_truth=has_labels and not unlabelled, reading=dataset.reading)
     names: list[str] = []
     blocks: list[str] = []
     without_truth = 0
     with NpzWriter(output) as writer:
-        with progress_bar(messages, "computing features", len(files)) as advance:
-            for done, file in enumerate(files, 1):
-                for example in reader.read(file):
+        with progress_bar(messages, "computing features", len(files) + len(dataset.tasks)) as advance:
+            for done, examples in enumerate(chain(map(reader.read, files), reader.read_tasks(dataset)), 1):
+                for example in examples:
                     if difference := _shape_difference(example, writer):
                         reader.report.add("items of another length", difference)
                         continue

@@ -2,7 +2,7 @@
 
 import base64
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,12 +12,12 @@ from rich.console import Console
 
 from heimdall.errors import ModelRejected
 from heimdall.errors.jobs import JobError
+from heimdall.evaluation.datasets import DataSet
 from heimdall.inference.contract.document import Golden, ModelContract, Tolerance
 from heimdall.inference.model.golden import in_tolerances, with_features_version
 from heimdall.inference.model.model import Model
 from heimdall.inference.model.session import OnnxSession, SessionOptions
 from heimdall.inference.parsing.recording import JobDataset
-from heimdall.inputs.files.reading import ReadOptions
 from heimdall.inputs.job.omissions import InputReport
 from heimdall.inputs.timestamps.rows import Given
 from heimdall_apps.cli.commands.model.check.answers import CLAMP_REMEDY
@@ -35,6 +35,8 @@ from worker.runtime.child import ChildLimits, Line, Tell, run_child
 _WHOLE_FILE_FIELDS: Final = ("core:sha512", "core:dataset", "core:collection", "heimdall:samples")
 """Global SigMF fields that describe the whole original file, and are removed from a golden vector's excerpt."""
 _SHOWN: Final = 4
+_MOST_TASKS: Final = 10
+"""Enough recordings to test an heir on. Every worker holds the contract in memory, so a whole archive would not fit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +45,7 @@ class Wanted:
 
     Attributes:
         found: the model and its contract.
-        recordings: files or folders. From each recording, the first sample to locate is used.
-        reading: what the recordings' files do not say.
+        dataset: the recordings. From each, the first sample to locate is used.
         arrivals: a table of times of arrival with what it does not say, in place of recordings.
         expected: JSON file listing the training code's outputs per recording. If None, the model's outputs are used.
         samples: number of IQ samples to use per receiver, or None for all.
@@ -53,8 +54,7 @@ class Wanted:
     """
 
     found: Candidate
-    recordings: tuple[Path, ...]
-    reading: ReadOptions
+    dataset: DataSet
     arrivals: tuple[Path, Given] | None
     expected: Path | None
     samples: int | None
@@ -157,8 +157,20 @@ def _inputs(wanted: Wanted, contract: ModelContract, report: InputReport) -> lis
     if wanted.arrivals is not None:
         jobs = arrival_jobs(*wanted.arrivals)
         return [(name, {"arrivals": job.model_dump(mode="json", exclude_none=True)}) for name, job in jobs.items()]
-    recordings = iq_jobs(wanted.recordings, wanted.reading, report, contract)
-    return [(job.name, _excerpt(job, wanted.samples)) for job in recordings]
+    inputs = [(job.name, _excerpt(job, wanted.samples)) for job in iq_jobs(_sampled(wanted, report), report, contract)]
+    if not inputs:
+        raise NoSuchModel("no task is usable, so there is no golden vector")
+    return inputs
+
+
+def _sampled(wanted: Wanted, report: InputReport) -> DataSet:
+    """Return the data set with at most `_MOST_TASKS` tasks, evenly spaced, unless the user has outputs for each."""
+    tasks = wanted.dataset.tasks
+    if len(tasks) <= _MOST_TASKS or wanted.expected is not None:
+        return wanted.dataset
+    report.warn("sampled", f"only {_MOST_TASKS} of the {len(tasks):,} tasks are used; to choose, name their folders")
+    chosen = {tasks.listed[index * len(tasks) // _MOST_TASKS].name for index in range(_MOST_TASKS)}
+    return replace(wanted.dataset, tasks=tasks.only(chosen))
 
 
 def _excerpt(job: IqJob, samples: int | None) -> Document:

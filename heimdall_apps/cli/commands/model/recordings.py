@@ -1,6 +1,6 @@
 """Read the recordings of `heimdall model init` and `golden`: whatever `heimdall locate` reads, as the jobs it sends."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -12,6 +12,8 @@ from heimdall.client.steps.prepare import job_of, prepared
 from heimdall.client.steps.read import Recordings, Stamps
 from heimdall.errors import CaptureError
 from heimdall.errors.jobs import JobError
+from heimdall.errors.message import Message
+from heimdall.evaluation.datasets import DataSet
 from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.model.requirements import RATE_TOLERANCE
 from heimdall.inference.parsing.reading import read_sigmf
@@ -22,6 +24,7 @@ from heimdall.inputs.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX
 from heimdall.inputs.job.capture import Capture
 from heimdall.inputs.job.iq import sample_bytes
 from heimdall.inputs.job.omissions import InputReport
+from heimdall.inputs.job.transmission import Transmission
 from heimdall.inputs.timestamps.rows import Given
 from heimdall.wire.job import Arrivals
 from heimdall_apps.cli.commands.model.inputs import NoSuchModel, read_recording, recording_files
@@ -40,14 +43,41 @@ class IqJob:
     dataset: JobDataset
 
 
-def iq_jobs(
-    paths: Sequence[Path], reading: ReadOptions, report: InputReport, contract: ModelContract | None = None
-) -> list[IqJob]:
-    """Read recordings, and the SigMF recordings in folders. With a contract, resample them to its rate.
+def iq_jobs(dataset: DataSet, report: InputReport, contract: ModelContract | None = None) -> Iterator[IqJob]:
+    """Read a data set's files and SigMF recordings, and then its tasks. With a contract, resample them to its rate.
+
+    Args:
+        report: counts the tasks that are left out, because they cannot be read.
 
     Raises:
-        NoSuchModel, CaptureError: a recording cannot be read.
+        NoSuchModel, CaptureError: a file or a SigMF recording cannot be read.
     """
+    if dataset.paths:
+        yield from _of_files(dataset.paths, dataset.reading, report, contract)
+    for name, capture in usable_captures(dataset.tasks.read(report, [contract] if contract else []), report):
+        yield _as_job(name, capture)
+
+
+def first_job(dataset: DataSet, report: InputReport) -> JobDataset:
+    """Read the first usable recording of a data set. Raise NoSuchModel if it has none, and as `iq_jobs` does."""
+    for job in iq_jobs(dataset, report):
+        return job.dataset
+    raise NoSuchModel("no task is usable")
+
+
+def usable_captures(recordings: Iterable[Transmission], report: InputReport) -> Iterator[tuple[str, Capture]]:
+    """Yield the name and the calibrated samples of each recording. Count those that hold an error instead."""
+    for recording in recordings:
+        job = prepared(recording, report).job
+        if isinstance(job, Capture):
+            yield recording.name, job
+        else:
+            report.add("unreadable recordings", Message(f"{recording.name}: ", job))
+
+
+def _of_files(
+    paths: Sequence[Path], reading: ReadOptions, report: InputReport, contract: ModelContract | None
+) -> list[IqJob]:
     files = [file for path in paths for file in (recording_files([path]) if _is_sigmf(path) else [path])]
     if reading == ReadOptions() and all(file.suffix == META_SUFFIX for file in files):
         with suppress(NoSuchModel):  # Not a job as it is, but perhaps after conversion.
@@ -92,12 +122,16 @@ def _converted(names: Sequence[str], reading: ReadOptions, report: InputReport) 
     for transmission in Recordings(names, reading, report=report).read():
         capture = job_of(prepared(transmission, report))
         assert isinstance(capture, Capture), "recordings are IQ"
-        # No more is decoded than shows that it exceeds the limit, because a recording may be larger than the memory.
-        longest = MAX_BYTES // (sample_bytes(capture.datatype) * capture.num_channels) + 1
-        if capture.length > longest:
-            capture = capture.part(0, longest)
-        header, body = orjson.dumps(capture.metadata(), option=orjson.OPT_SERIALIZE_NUMPY), capture.body()
-        try:
-            yield IqJob(transmission.name, header, body, read_sigmf(header, body))
-        except JobError as error:
-            raise CaptureError(f"{transmission.name}: {error}") from None
+        yield _as_job(transmission.name, capture)
+
+
+def _as_job(name: str, capture: Capture) -> IqJob:
+    # No more is decoded than shows that it exceeds the limit, because a recording may be larger than the memory.
+    longest = MAX_BYTES // (sample_bytes(capture.datatype) * capture.num_channels) + 1
+    if capture.length > longest:
+        capture = capture.part(0, longest)
+    header, body = orjson.dumps(capture.metadata(), option=orjson.OPT_SERIALIZE_NUMPY), capture.body()
+    try:
+        return IqJob(name, header, body, read_sigmf(header, body))
+    except JobError as error:
+        raise CaptureError(f"{name}: {error}") from None

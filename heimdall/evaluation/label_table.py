@@ -1,0 +1,163 @@
+"""Read the ground truths of task folders from a table, and match its rows with the tasks.
+
+Spreadsheets change names: `007` becomes `7`, and pandas may make that `7.0`. A row that names no task exactly is
+therefore matched loosely, but only if a single task fits.
+"""
+
+import math
+import os
+import re
+import unicodedata
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from pydantic import ValidationError
+
+from heimdall.errors import CaptureError
+from heimdall.evaluation.labels import Label
+from heimdall.infra.s3.client import S3
+from heimdall.inputs.tasks.listing import Task
+from heimdall.inputs.text.tables import TableRow, has_header, read_table, read_text, with_plain_spaces
+from heimdall.wire.geo import Point
+from heimdall.wire.text import abridged, printable
+from heimdall.wire.validation import explain
+
+_TASK_COLUMNS: Final = (
+    ("task", "task_id", "taskid", "task_name"),
+    ("session", "session_id", "folder", "recording"),
+    ("name",),
+    ("id",),
+)
+"""The names of the task's column, by preference. Beside a better one, `id` is usually the number of the row."""
+_OF_TRUTH: Final = ("", "true_", "truth_", "tx_", "transmitter_")
+_COLUMNS: Final = {
+    **{f"{of}{name}": "latitude" for of in _OF_TRUTH for name in ("latitude", "lat", "latitude_deg", "lat_deg")},
+    **{
+        f"{of}{name}": "longitude"
+        for of in _OF_TRUTH
+        for name in ("longitude", "lon", "lng", "long", "longitude_deg", "lon_deg")
+    },
+    **dict.fromkeys(("sigma_m", "truth_sigma_m"), "sigma_m"),
+    "block": "block",
+}
+_POSITION: Final = ("latitude", "longitude")
+_NEEDED: Final = ("task", *_POSITION)
+_WHOLE_NUMBER: Final = re.compile(r"0*(\d+?)(?:[.,]0+)?")
+_ROUNDED: Final = re.compile(r"\d(?:[.,]\d+)?E\+\d+")
+"""A long number as a spreadsheet saves it, without its last digits."""
+
+
+class _Row(NamedTuple):
+    where: str
+    task: str
+    label: Label
+
+
+class Matched(NamedTuple):
+    """The rows of a table of labels, matched with tasks.
+
+    Attributes:
+        labels: the ground truth of each task that has one, by the task's name.
+        unused: the names in the table that belong to no task.
+    """
+
+    labels: dict[str, Label]
+    unused: list[str]
+
+
+def match_labels(table: Path, tasks: Sequence[Task]) -> Matched:
+    """Read a table with the columns task, latitude and longitude, and perhaps block and sigma_m.
+
+    A row without a position is no label. Rows may be repeated, as long as they agree.
+
+    Raises:
+        CaptureError: the table is not valid, contradicts itself, has a row that fits several tasks, or fits no task.
+    """
+    where = f"table of labels {table}"
+    rows = [row for row in map(_labelled, _rows(read_text(table, where), where)) if row]
+    if not rows:
+        raise CaptureError(f"{where}: it contains no position")
+    exact, rest = _match(rows, tasks, str)
+    loose, unused = _match(rest, [task for task in tasks if task.name not in exact], _loosely)
+    if not (exact or loose):
+        raise CaptureError(
+            f"{where}: none of its rows names a task. It has {abridged(row.task for row in rows)}, but the tasks are "
+            f"{abridged(task.name for task in tasks)}"
+        )
+    labels = {name: row.label for name, row in (exact | loose).items()}
+    return Matched(labels, list(dict.fromkeys(row.task for row in unused)))
+
+
+def _rows(text: str, where: str) -> Iterable[TableRow]:
+    """Read the table with the best of the names that its column of tasks may have."""
+    choices = [_COLUMNS | dict.fromkeys(names, "task") for names in _TASK_COLUMNS]
+    best = next((columns for columns in choices if has_header(text, where, columns, _NEEDED)), choices[0])
+    return read_table(text, where, best, _NEEDED)
+
+
+def _labelled(row: TableRow) -> _Row | None:
+    for field in _NEEDED:
+        if row.cells.get(f"{field}_2", row.cells.get(field)) != row.cells.get(field):
+            raise CaptureError(f"{row.where}: two columns state the {field}, and they differ: remove or rename one")
+    if row.cells.keys().isdisjoint(_POSITION):
+        return None
+    row.require(_NEEDED)
+    numbers = row.numbers((*_POSITION, "sigma_m"))
+    try:
+        truth = Point(coordinates=(numbers["longitude"], numbers["latitude"]))
+    except ValidationError as error:
+        raise CaptureError(f"{row.where}: {explain(error)}") from None
+    if not 0 <= (sigma_m := numbers.get("sigma_m", 0.0)) < math.inf:
+        raise CaptureError(f"{row.where}: sigma_m must be zero or more metres, not {sigma_m:g}")
+    return _Row(row.where, printable(row.cells["task"]), Label(truth, row.cells.get("block"), sigma_m))
+
+
+def _match(
+    rows: Iterable[_Row], tasks: Iterable[Task], spelling: Callable[[str], str]
+) -> tuple[dict[str, _Row], list[_Row]]:
+    """Return each task's row, and the rows that are left. A row names the end of a task's path."""
+    by_folder: dict[str, list[tuple[Task, list[str]]]] = defaultdict(list)
+    for task in tasks:
+        parts = list(map(spelling, _parts(_full_path(task))))
+        by_folder[parts[-1]].append((task, parts))
+    matched: dict[str, _Row] = {}
+    left = []
+    for row in rows:
+        wanted = list(map(spelling, _parts(row.task))) or [""]
+        fitting = [task.name for task, parts in by_folder.get(wanted[-1], ()) if parts[-len(wanted) :] == wanted]
+        if row.task in fitting:
+            fitting = [row.task]
+        if len(fitting) > 1:
+            raise CaptureError(f"{row.where}: {row.task} may mean the tasks {abridged(fitting)}: write it like these")
+        if not fitting:
+            _refuse_rounded(row)
+            left.append(row)
+        elif (first := matched.setdefault(fitting[0], row)).label != row.label:
+            line = first.where.rpartition(": ")[2]
+            raise CaptureError(f"{row.where}: the task {fitting[0]} has another label in {line}: remove one")
+    return matched, left
+
+
+def _refuse_rounded(row: _Row) -> None:
+    if _ROUNDED.fullmatch(row.task):
+        raise CaptureError(
+            f"{row.where}: a spreadsheet has rounded the task's name to {row.task}: import that column as text"
+        )
+
+
+def _full_path(task: Task) -> str:
+    is_remote = task.location.startswith(S3)
+    return printable(task.location if is_remote else os.path.abspath(task.location))  # noqa: PTH100 - keeps links
+
+
+def _parts(path: str) -> list[str]:
+    return [part for part in path.replace("\\", "/").split("/") if part not in {"", "."}]
+
+
+def _loosely(name: str) -> str:
+    """Return a name without what spreadsheets change: case, leading zeros, a decimal point, or a text's apostrophe."""
+    plain = with_plain_spaces(unicodedata.normalize("NFC", name)).removeprefix("'").strip().casefold()
+    number = _WHOLE_NUMBER.fullmatch(plain)
+    return number[1] if number else plain

@@ -1,0 +1,1 @@
+"""Read task folders, on a disk or in S3. Each holds one file per receiver, and gives one job."""

@@ -85,6 +85,7 @@ nav:
       - From PyTorch to production: docs/tutorial-model.md
       - The model contract: docs/model-contract.md
       - Evaluate a model, and make it faster: docs/evaluation.md
+      - Run a version over stored recordings: docs/stored.md
       - Beacons and retraining: docs/beacons.md
       - The demo network and its model: examples/README.md
   - Locating without servers:

@@ -55,6 +55,8 @@ def resampled_blocks(blocks: Sequence[Hashable]) -> list[Rows]:
     members = np.split(np.argsort(number_of, kind="stable"), np.cumsum(np.bincount(number_of))[:-1])
     rng = np.random.default_rng(SEED)
     draws = rng.integers(0, len(members), (RESAMPLES, len(members)))
+    if len(members) == len(blocks):  # Each scene is its own block, with its own number.
+        return list(draws)
     return [np.concatenate([members[index] for index in draw]) for draw in draws]
 
 
@@ -63,3 +65,13 @@ def bootstrap(figure: Callable[[Rows], float], samples: Sequence[Rows]) -> tuple
     tail = (1 - LEVEL) / 2
     low, high = np.quantile([figure(rows) for rows in samples], [tail, 1 - tail])
     return float(low), float(high)
+
+
+def bootstrapped(values: NDArray[np.float64], samples: Sequence[Rows], quantile: float | None) -> Estimate:
+    """Return a quantile of the values, or their mean for None. It has an interval if there are bootstrap samples."""
+
+    def figure(rows: Rows | slice) -> float:
+        chosen = values[rows]
+        return float(np.mean(chosen) if quantile is None else np.quantile(chosen, quantile))
+
+    return Estimate(figure(slice(None)), *(bootstrap(figure, samples) if samples else ()))

@@ -79,14 +79,14 @@ def match_labels(table: Path, tasks: Sequence[Task]) -> Matched:
     rows = [row for row in map(_labelled, _rows(read_text(table, where), where)) if row]
     if not rows:
         raise CaptureError(f"{where}: it contains no position")
-    exact, rest = _match(rows, tasks, str)
-    loose, unused = _match(rest, [task for task in tasks if task.name not in exact], _loosely)
-    if not (exact or loose):
+    matched: dict[str, _Row] = {}
+    unused = _match(_match(rows, tasks, str, matched), tasks, _loosely, matched)
+    if not matched:
         raise CaptureError(
             f"{where}: none of its rows names a task. It has {abridged(row.task for row in rows)}, but the tasks are "
             f"{abridged(task.name for task in tasks)}"
         )
-    labels = {name: row.label for name, row in (exact | loose).items()}
+    labels = {name: row.label for name, row in matched.items()}
     return Matched(labels, list(dict.fromkeys(row.task for row in unused)))
 
 
@@ -115,14 +115,13 @@ def _labelled(row: TableRow) -> _Row | None:
 
 
 def _match(
-    rows: Iterable[_Row], tasks: Iterable[Task], spelling: Callable[[str], str]
-) -> tuple[dict[str, _Row], list[_Row]]:
-    """Return each task's row, and the rows that are left. A row names the end of a task's path."""
+    rows: Iterable[_Row], tasks: Iterable[Task], spelling: Callable[[str], str], matched: dict[str, _Row]
+) -> list[_Row]:
+    """Add each task's row to `matched`, and return the rows that are left. A row names the end of a task's path."""
     by_folder: dict[str, list[tuple[Task, list[str]]]] = defaultdict(list)
     for task in tasks:
         parts = list(map(spelling, _parts(_full_path(task))))
         by_folder[parts[-1]].append((task, parts))
-    matched: dict[str, _Row] = {}
     left = []
     for row in rows:
         wanted = list(map(spelling, _parts(row.task))) or [""]
@@ -137,7 +136,7 @@ def _match(
         elif (first := matched.setdefault(fitting[0], row)).label != row.label:
             line = first.where.rpartition(": ")[2]
             raise CaptureError(f"{row.where}: the task {fitting[0]} has another label in {line}: remove one")
-    return matched, left
+    return left
 
 
 def _refuse_rounded(row: _Row) -> None:

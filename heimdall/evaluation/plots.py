@@ -1,7 +1,9 @@
-"""Plots of an evaluation: errors, calibration, and a map of fixes with their ellipses."""
+"""Plots of an evaluation: errors, calibration, a map of fixes with their ellipses, and a comparison of two models."""
 
 import re
 import struct
+import warnings
+from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -9,11 +11,13 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from heimdall.errors import CaptureError, HeimdallError
+from heimdall.evaluation.comparison import Comparison, Pair
 from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.report import Evaluation
 from heimdall.evaluation.scoring import Array
 from heimdall.infra.whole_files import holds_something_else
 from heimdall.numerics.geo.ellipse import chi_square_scale
+from heimdall.wire.text import printable
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -35,8 +39,13 @@ _FILES: Final = {
     "error-map.png": _MAP_INCHES,
     "ellipse-map.png": _MAP_INCHES,
 }
+COMPARISON_PLOT: Final = "comparison.png"
+_COMPARISON_INCHES: Final = (11, 5.2)
+_SMALLEST_ERROR_M: Final = 0.01
+"""Errors are drawn as at least this, because a logarithmic axis has no zero."""
 _SOFTWARE: Final = "Heimdall"
 """Marks the files, in PNG's text field of that name."""
+_MARK: Final = f"Software\0{_SOFTWARE}".encode()
 
 
 class PlotsUnavailable(HeimdallError):
@@ -71,8 +80,8 @@ def remove_plots(directory: Path, *, has_report: bool) -> None:
 def _is_foreign(path: Path, *, has_report: bool) -> bool:
     """Plots of 0.10.0 and earlier have no mark. Beside a report, their library and their exact size tell them."""
     size = struct.pack(">II", *(round(_DPI * inches) for inches in _FILES[path.name]))
-    marked, unmarked = f"Software\0{_SOFTWARE}".encode(), b"IHDR" + re.escape(size) + b"(?s:.*)Software\0Matplotlib"
-    return holds_something_else(path, marked + b"|" + unmarked if has_report else marked)
+    unmarked = b"IHDR" + re.escape(size) + b"(?s:.*)Software\0Matplotlib"
+    return holds_something_else(path, _MARK + b"|" + unmarked if has_report else _MARK)
 
 
 def draw_all(evaluation: Evaluation, directory: Path) -> list[Path]:
@@ -88,15 +97,72 @@ def draw_all(evaluation: Evaluation, directory: Path) -> list[Path]:
         PlotsUnavailable: matplotlib is not installed.
         CaptureError: a file cannot be written.
     """
+    _require_matplotlib()
+    if not evaluation.located:
+        return []
+    plots = (_errors, _pit, _error_map, _ellipse_map)
+    return [_save(plot(evaluation), directory / name) for name, plot in zip(_FILES, plots, strict=True)]
+
+
+def is_foreign_plot(path: Path) -> bool:
+    """Return whether a file exists, and lacks the mark of Heimdall's plots."""
+    return holds_something_else(path, _MARK)
+
+
+def draw_comparison(comparison: Comparison, models: Sequence[str], directory: Path) -> list[Path]:
+    """Draw `COMPARISON_PLOT`, unless there is no pair. `models` names the two. Returns and raises as `draw_all`."""
+    _require_matplotlib()
+    if not comparison.pairs:
+        return []
+    from matplotlib.figure import Figure  # noqa: PLC0415 - an extra
+
+    figure = Figure(figsize=_COMPARISON_INCHES, layout="constrained")
+    _paired_errors(figure.add_subplot(1, 2, 1), comparison)
+    _differences(figure.add_subplot(1, 2, 2), comparison)
+    baseline, candidate = map(printable, models)
+    with warnings.catch_warnings(action="ignore", category=UserWarning):  # The font may lack a name's characters.
+        figure.suptitle(f"Baseline: {baseline}\nCandidate: {candidate}", parse_math=False)
+        return [_save(figure, directory / COMPARISON_PLOT)]
+
+
+def _paired_errors(axes: Axes, comparison: Comparison) -> None:
+    def errors_m(pairs: Sequence[Pair]) -> Array:
+        return np.maximum(
+            [[pair.baseline_m for pair in pairs], [pair.candidate_m for pair in pairs]], _SMALLEST_ERROR_M
+        )
+
+    all_m = errors_m(comparison.pairs)
+    axes.loglog(*all_m, ".", color=_FIX, alpha=0.6, label="a scene")
+    if comparison.regressions:
+        axes.loglog(*errors_m(comparison.regressions), "o", color=_MISSED, mfc="none", label="worst regressions")
+    ends_m = (10 ** np.floor(np.log10(all_m.min())), 10 ** np.floor(np.log10(all_m.max()) + 1))  # Whole decades.
+    axes.tick_params(which="minor", labelbottom=False, labelleft=False)
+    axes.plot(ends_m, ends_m, color=_TRUTH, linewidth=1)
+    axes.set(xlabel="baseline's error, m", ylabel="candidate's error, m", xlim=ends_m, ylim=ends_m)
+    axes.set_title("Above the line, the candidate is worse")
+    axes.legend(loc="lower right")
+    axes.grid(alpha=0.3)
+
+
+def _differences(axes: Axes, comparison: Comparison) -> None:
+    mean = comparison.estimates["mean_difference_m"]
+    axes.ecdf([pair.difference_m for pair in comparison.pairs], color=_FIX, linewidth=2)
+    axes.axvline(0.0, color=_TRUTH, linewidth=1)
+    axes.axvline(mean.value, color=_MISSED, label=f"mean: {mean.value:+,.1f} m")
+    if np.isfinite(mean.low):
+        axes.axvspan(mean.low, mean.high, color=_MISSED, alpha=0.2, label="its 95 % interval")
+    axes.set(xlabel="candidate's error minus baseline's, m", ylabel="share of scenes")
+    axes.set_title(f"Differences in {len(comparison.pairs):,} scenes")
+    axes.legend(loc="lower right")
+    axes.grid(alpha=0.3)
+
+
+def _require_matplotlib() -> None:
     if find_spec("matplotlib") is None:
         raise PlotsUnavailable(
             "the report was written without plots, because matplotlib is not installed: for plots, run pip install "
             f"'{EXTRA}'"
         )
-    if not evaluation.located:
-        return []
-    plots = (_errors, _pit, _error_map, _ellipse_map)
-    return [_save(plot(evaluation), directory / name) for name, plot in zip(_FILES, plots, strict=True)]
 
 
 def _figure(width: float, height: float) -> tuple[Figure, Axes]:

@@ -5,7 +5,7 @@ It also stores every test case (scene), so that the metrics can be recomputed la
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from heimdall.errors import CaptureError
-from heimdall.evaluation.intervals import Estimate, Rows, bootstrap, resampled_blocks, wilson
+from heimdall.evaluation.intervals import Estimate, Rows, bootstrap, bootstrapped, resampled_blocks, wilson
 from heimdall.evaluation.scenes import FailedScene, LocatedScene, Scene, blocks_of, scores_of
 from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
 from heimdall.infra.whole_files import write_whole
@@ -86,7 +86,7 @@ def _estimates(scores: Scores, fixes: Sequence[LocatedScene]) -> tuple[dict[str,
     count = len(set(blocks))
     samples = resampled_blocks(blocks) if count > 1 else []
     estimates = {
-        name: _bootstrapped(values, samples, quantile)
+        name: bootstrapped(values, samples, quantile)
         for name, values, quantile in (
             ("median_m", scores.error_m, 0.5),
             ("mean_m", scores.error_m, None),
@@ -94,7 +94,7 @@ def _estimates(scores: Scores, fixes: Sequence[LocatedScene]) -> tuple[dict[str,
             ("nll", scores.nll, None),
         )
     }
-    estimates["constant_sigma_m"] = _bootstrapped(_covering_sigmas_m(scores, fixes), samples, _CALIBRATED_AT)
+    estimates["constant_sigma_m"] = bootstrapped(_covering_sigmas_m(scores, fixes), samples, _CALIBRATED_AT)
     estimates |= {name: _coverage(scores.covered(level), samples, count) for name, level in COVERAGES.items()}
     estimates["pit_ks"] = Estimate(pit_distance(scores.pit))  # A bootstrap sample is always farther from uniform.
     return {name: estimates[name] for name in METRICS[2:]}, _method(count, named=named)
@@ -113,14 +113,6 @@ def _method(blocks: int, *, named: bool) -> str:
     return f"95 %, {f'bootstrap over {blocks} blocks' if named else 'coverage by Wilson, others by bootstrap'}"
 
 
-def _bootstrapped(values: np.ndarray[Any, Any], samples: Sequence[Rows], quantile: float | None) -> Estimate:
-    def figure(rows: Rows | slice) -> float:
-        chosen = values[rows]
-        return float(np.mean(chosen) if quantile is None else np.quantile(chosen, quantile))
-
-    return Estimate(figure(slice(None)), *(bootstrap(figure, samples) if samples else ()))
-
-
 def _coverage(inside: NDArray[np.bool_], samples: Sequence[Rows], blocks: int) -> Estimate:
     """Return the fraction of true positions inside their error ellipses, with a confidence interval.
 
@@ -137,19 +129,31 @@ def _coverage(inside: NDArray[np.bool_], samples: Sequence[Rows], blocks: int) -
     return Estimate(float(inside.mean()), low, high)
 
 
+def as_summary(evaluation: Evaluation) -> dict[str, Any]:
+    """Return the report's counts, figures and models, for writing as JSON."""
+    models = Counter(scene.model.model_dump_json() for scene in evaluation.located)
+    return {
+        "n": len(evaluation.located),
+        "failed": len(evaluation.failed),
+        "intervals": evaluation.intervals,
+        "figures": as_figures(evaluation.estimates),
+        "models": [orjson.loads(model) | {"scenes": count} for model, count in models.items()],
+    }
+
+
+def as_figures(estimates: Mapping[str, Estimate]) -> dict[str, dict[str, float | None]]:
+    """Return estimates for writing as JSON, with None in place of NaN."""
+    return {name: _finite(estimate) for name, estimate in estimates.items()}
+
+
 def as_document(evaluation: Evaluation, datasets: Sequence[str]) -> dict[str, Any]:
     """Return the report as a dictionary for writing as JSON."""
-    models = Counter(scene.model.model_dump_json() for scene in evaluation.located)
     scores = evaluation.scores
     rows = zip(evaluation.located, scores.error_m, scores.squared, scores.nll, scores.pit, strict=True)
     return {
         "format_version": FORMAT_VERSION,
         "datasets": list(map(printable, datasets)),
-        "n": len(evaluation.located),
-        "failed": len(evaluation.failed),
-        "intervals": evaluation.intervals,
-        "figures": {name: _finite(estimate) for name, estimate in evaluation.estimates.items()},
-        "models": [orjson.loads(model) | {"scenes": count} for model, count in models.items()],
+        **as_summary(evaluation),
         "scenes": [
             scene.model_dump() | {"error_m": error_m, "d2": squared, "nll": nll, "pit": pit}
             for scene, error_m, squared, nll, pit in rows

@@ -115,4 +115,4 @@ def stated_for(task: Task, names: Iterable[str], options: ReadOptions) -> Stated
 
 
 def _no_file(task: Task, receiver_id: str) -> JobError:
-    return ClaimMissing(f"{task.location} has no file of {receiver_id}")
+    return ClaimMissing(f"{task.location} has no file of the receiver {receiver_id}")

@@ -36,10 +36,10 @@ NO_TASKS: Final = "no folder with .npy or raw IQ files"
 def read_tasks(
     source: str | os.PathLike[str], reading: ReadOptions, *, report: InputReport | None = None
 ) -> Iterator[Transmission]:
-    """Read task folders, each with one `.npy` or raw IQ file per receiver. Pass the result to `locate_many`.
+    """Read task folders, each with one `.npy` or raw IQ file per receiver.
 
     A receiver whose file is missing, damaged or short is left out, as a worker leaves it out. A task that cannot be
-    read holds its error in place of a capture.
+    read holds its error in place of a capture, and locating it gives that error.
 
     Args:
         source: a task folder, a folder of them, or such a prefix in S3, as in `s3://bucket/sessions`.

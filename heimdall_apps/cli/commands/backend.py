@@ -1,7 +1,7 @@
 """Choose what locates the jobs of `locate` and `evaluate`: the workers, or a model in this process."""
 
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
@@ -96,9 +96,8 @@ class BackendOptions(ModelOptions):
             CaptureError: the model cannot be used, or the URL is not valid.
             BrokerUnreachable: no connection.
         """
-        with nullcontext(self._here()) if self.is_local else Workers.connected(self.client(timeout)) as backend:
-            yield backend
-
-    def _here(self) -> Here:
-        (here,) = self.load_all([(self.model, self.contract)])
-        return here
+        if self.is_local:
+            yield self.load_all([(self.model, self.contract)])[0]
+            return
+        with Workers.connected(self.client(timeout)) as workers:
+            yield workers

@@ -1,7 +1,9 @@
 """Find the labelled recordings of `heimdall evaluate`, and let the chosen models locate them."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -15,7 +17,8 @@ from heimdall.evaluation.labels import Labelled, find_labelled
 from heimdall.evaluation.locate import ask_all, labelled_jobs
 from heimdall.evaluation.scenes import Scene
 from heimdall.inputs.job.omissions import InputReport
-from heimdall_apps.cli.commands.evaluate.model_choice import EvaluatedModel
+from heimdall.wire.text import printable
+from heimdall_apps.cli.commands.evaluate.model_choice import EvaluatedModels
 from heimdall_apps.cli.commands.evaluate.printing import print_some
 from heimdall_apps.cli.console.messages import progress_bar, silence_amqp
 from heimdall_apps.cli.options.file_options import FileOptions
@@ -51,10 +54,18 @@ def open_recordings(
             "task folders hold no ground truth: give --labels with a CSV file that has the columns task, latitude and "
             "longitude"
         )
-    return Recordings([recording for path in dataset.paths for recording in find_labelled(path)], dataset)
+    found = [(path, recording) for path in dataset.paths for recording in find_labelled(path)]
+    uses = Counter([*(recording.name for _, recording in found), *(task.name for task in dataset.tasks.listed)])
+    labelled = [  # A comparison pairs scenes by their names.
+        replace(recording, name=printable((path / recording.name).as_posix()))
+        if uses[recording.name] > 1
+        else recording
+        for path, recording in found
+    ]
+    return Recordings(labelled, dataset)
 
 
-def ask(backend: EvaluatedModel, recordings: Recordings, asking: Asking, messages: Console) -> list[list[Scene]]:
+def ask(backend: EvaluatedModels, recordings: Recordings, asking: Asking, messages: Console) -> list[list[Scene]]:
     """Locate the recordings with a progress bar, and return the scenes of each model."""
     labelled, dataset = recordings
     if not (count := len(labelled) + len(dataset.tasks)):

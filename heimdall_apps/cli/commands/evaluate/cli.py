@@ -1,25 +1,35 @@
-"""`heimdall evaluate DATASET`: measure the accuracy of a model on labelled recordings."""
+"""`heimdall evaluate DATASET`: measure the accuracy of a model on labelled recordings, or compare two."""
 
-import math
 from collections.abc import Sequence
 from pathlib import Path
-from statistics import median
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import orjson
 import typer
 from rich.console import Console
-from rich.table import Table
 
 from heimdall.client.options import JobOptions
 from heimdall.errors import CaptureError
+from heimdall.evaluation.comparison import COMPARISON_METRICS, PAIRED_METRICS, Comparison, compare, comparison_document
 from heimdall.evaluation.gate import Gate, parse_gate
-from heimdall.evaluation.plots import PlotsUnavailable, draw_all, foreign_plots, remove_plots
-from heimdall.evaluation.report import METRICS, Evaluation, as_document, evaluate, read_report, write_report
-from heimdall.evaluation.scenes import LocatedScene, Scene
+from heimdall.evaluation.report import Evaluation, as_document, evaluate, read_report
+from heimdall.evaluation.scenes import Scene
 from heimdall_apps.cli.commands.evaluate.asking import Asking, ask, open_recordings
-from heimdall_apps.cli.commands.evaluate.model_choice import EvaluatedModel
-from heimdall_apps.cli.commands.evaluate.printing import print_some
+from heimdall_apps.cli.commands.evaluate.model_choice import EvaluatedModels
+from heimdall_apps.cli.commands.evaluate.printing import (
+    evaluation_table,
+    print_comparison,
+    print_failed_gates,
+    print_failures,
+    print_versions,
+)
+from heimdall_apps.cli.commands.evaluate.saving import (
+    COMPARISON,
+    prepare_comparison_folder,
+    prepare_folder,
+    save_comparison,
+    save_evaluation,
+)
 from heimdall_apps.cli.console.exits import ExitCode, command_app, reporting_errors
 from heimdall_apps.cli.console.messages import showing_log, stderr, stdout
 from heimdall_apps.cli.options.dataset_options import DATASET_HELP, Labels
@@ -27,8 +37,6 @@ from heimdall_apps.cli.options.file_options import FileOptions
 from heimdall_apps.cli.options.option_groups import grouped
 from heimdall_apps.cli.options.parameters import AsJson, JobPriority, option
 
-REPORT: Final = "report.json"
-_DIGEST_SHOWN: Final = len("sha256:") + 12
 _TIMEOUT_S: Final = 30.0
 _BEACONS_SENT: Final = (
     "The jobs were sent as beacons. Workers score them only if your RabbitMQ user is in their HEIMDALL_TRUTH_USERS; "
@@ -46,12 +54,21 @@ FailIf = Annotated[
     list[str] | None,
     option("--fail-if CONDITION", 'Exit with code 1 if this condition holds, such as "coverage90<0.8"; repeatable.'),
 ]
-Out = Annotated[Path | None, option("--out DIR", "Folder for report.json and plots.")]
+Out = Annotated[Path | None, option("--out DIR", "Folder for report.json and plots, or for a comparison.")]
 Timeout = Annotated[float, option("--timeout SECONDS", "Time limit per recording, in seconds.", min=0.1)]
 Beacons = Annotated[
     bool, option("--beacons", "Send the ground truth too, so that the workers score a canary or shadow on it.")
 ]
 Concurrency = Annotated[int, option("--concurrency N", "Number of concurrent jobs.", min=1, max=256)]
+
+
+class _Reporting(NamedTuple):
+    """What is done with the results."""
+
+    datasets: Sequence[str]
+    gates: Sequence[Gate]
+    out: Path | None
+    json: bool
 
 
 app = command_app()
@@ -69,7 +86,7 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
     *,
     labels: Labels = None,
     described: FileOptions,
-    backend: EvaluatedModel,
+    backend: EvaluatedModels,
     beacons: Beacons = False,
     fail_if: FailIf = None,
     out: Out = None,
@@ -78,30 +95,44 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
     priority: JobPriority = None,
     json: AsJson = False,
 ) -> None:
-    """Measure the accuracy of the model that serves, or of a local one, on recordings with known positions."""
+    """Measure a model's accuracy on recordings with known positions, or compare two models on them.
+
+    Without --model or --local, the workers' model is measured.
+    """
     messages = stderr(soft_wrap=True)
     with reporting_errors(messages):
-        gates = [parse_gate(text, METRICS) for text in fail_if or []]
+        backend.check()
+        reporting = _Reporting(datasets, _gates(fail_if or [], backend), out, json)
         if beacons:
             _check_beacons(backend, datasets)
-        _create_output_folder(out)
         reports = [source for source in datasets if Path(source).is_file()]
         earlier = [scene for source in reports for scene in _earlier_scenes(Path(source))]
+        if backend.is_comparison and reports:
+            raise CaptureError(f"{reports[0]}: a report holds no recordings on which two models could be compared")
+        if out is not None:
+            (prepare_comparison_folder if backend.is_comparison else prepare_folder)(out)
         with showing_log(messages) as report:
             folders = [source for source in datasets if source not in reports]
             recordings = open_recordings(folders, described, labels, report)
         options: JobOptions = {"timeout": timeout, "resample": True, "priority": priority or "normal"}
-        (scenes,) = ask(backend, recordings, Asking(options, concurrency, beacons), messages)
-        evaluation = evaluate([*earlier, *scenes])
+        scenes = ask(backend, recordings, Asking(options, concurrency, beacons), messages)
         if beacons:
             messages.print(_BEACONS_SENT)
-        _print_versions(evaluation, messages)
-        if out is not None:
-            _write(evaluation, datasets, out, messages)
-    raise typer.Exit(_print(evaluation, datasets, gates, messages, json=json))
+        if backend.is_comparison:
+            comparison = compare(*map(evaluate, scenes))
+            raise typer.Exit(_report_comparison(comparison, backend.model or [], reporting, messages))
+        raise typer.Exit(_report(evaluate([*earlier, *scenes[0]]), reporting, messages))
 
 
-def _check_beacons(backend: EvaluatedModel, datasets: Sequence[str]) -> None:
+def _gates(conditions: Sequence[str], backend: EvaluatedModels) -> list[Gate]:
+    gates = [parse_gate(text, COMPARISON_METRICS) for text in conditions]
+    for gate in gates:
+        if gate.metric in PAIRED_METRICS and not backend.is_comparison:
+            raise CaptureError(f"--fail-if {gate}: only a comparison has {gate.metric}: give --model twice")
+    return gates
+
+
+def _check_beacons(backend: EvaluatedModels, datasets: Sequence[str]) -> None:
     """Refuse `--beacons` if no job would reach a worker."""
     if backend.is_local:
         raise CaptureError("--beacons sends the recordings to the workers, so it cannot go with --local or --model")
@@ -116,85 +147,46 @@ def _earlier_scenes(path: Path) -> list[Scene]:
     except CaptureError:
         if path.suffix == ".onnx":
             raise CaptureError(f"{path}: a model, not a dataset: give it as --model {path}") from None
+        if path.name == COMPARISON:
+            raise CaptureError(
+                f"{path}: a comparison: give a report, such as candidate/report.json beside it"
+            ) from None
         if path.suffix.startswith(".sigmf"):
             raise CaptureError(f"{path}: a recording, but evaluate reads whole datasets: give its folder") from None
         raise
 
 
-def _create_output_folder(out: Path | None) -> None:
-    """Check that the report and plots can be written, and replace no other file, before sending the first job."""
-    if out is None:
-        return
-    refusal = f"--out {out}: choose another folder, because this would overwrite"
-    try:
-        out.mkdir(parents=True, exist_ok=True)
-        has_report = _scenes_in(out) is not None
-    except OSError as error:
-        raise CaptureError(f"--out {out}: {error.strerror}") from None
-    except CaptureError as error:
-        raise CaptureError(f"{refusal} {error}") from None
-    if foreign := foreign_plots(out, has_report=has_report):
-        raise CaptureError(f"{refusal} {', '.join(foreign)}, which an evaluation has not marked as its own")
-
-
-def _scenes_in(out: Path) -> list[Scene] | None:
-    """Return the scenes of the report in a folder, or None if it has no report."""
-    report = out / REPORT
-    return read_report(report) if report.is_file() and report.stat().st_size else None
-
-
-def _print_versions(evaluation: Evaluation, messages: Console) -> None:
-    """Say so if the figures mix the fixes of several model versions, as they do while a canary serves."""
-    errors_m: dict[str, list[float]] = {}
-    for scene, error_m in zip(evaluation.located, evaluation.scores.error_m, strict=True):
-        model = scene.model
-        name = f"{model.name} version {model.version} ({model.digest[:_DIGEST_SHOWN]}…)"
-        errors_m.setdefault(name, []).append(error_m)
-    if len(errors_m) > 1:
-        messages.print(f"warning: the figures mix the fixes of {len(errors_m)} model versions:", style="yellow")
-        lines = [f"{name}: n={len(own)} median_m={median(own):.1f}" for name, own in errors_m.items()]
-        print_some(lines, "  ", messages, "yellow")
-
-
-def _write(evaluation: Evaluation, datasets: list[str], out: Path, messages: Console) -> None:
-    earlier = _scenes_in(out)
-    if not evaluation.located and any(isinstance(scene, LocatedScene) for scene in earlier or ()):
-        messages.print(f"nothing was located, so {out} keeps its earlier report and plots", style="yellow")
-        return
-    write_report(evaluation, datasets, out / REPORT)
-    remove_plots(out, has_report=earlier is not None)
-    written = [out / REPORT]
-    try:
-        written += draw_all(evaluation, out)
-    except PlotsUnavailable as error:
-        messages.print(f"heimdall: {error}")
-    messages.print(f"written: {', '.join(map(str, written))}")
-
-
-def _print(
-    evaluation: Evaluation, datasets: Sequence[str], gates: list[Gate], messages: Console, *, json: bool
-) -> ExitCode:
-    without = [f"{scene.name}[{scene.sample}]: {scene.code}: {scene.detail}" for scene in evaluation.failed]
-    print_some(without, "no fix: ", messages, "red")
-    if json:
-        typer.echo(orjson.dumps(as_document(evaluation, datasets), option=orjson.OPT_SERIALIZE_NUMPY))
+def _report(evaluation: Evaluation, reporting: _Reporting, messages: Console) -> ExitCode:
+    print_versions(evaluation, messages)
+    if reporting.out is not None:
+        save_evaluation(evaluation, reporting.datasets, reporting.out, messages)
+    print_failures(evaluation.failed, "no fix: ", messages)
+    if reporting.json:
+        typer.echo(orjson.dumps(as_document(evaluation, reporting.datasets), option=orjson.OPT_SERIALIZE_NUMPY))
     else:
-        stdout().print(_table(evaluation))
-    held = [gate for gate in gates if gate.fails(evaluation.figures)]
-    for gate in held:
-        messages.print(f"failed: {gate}: {gate.metric} is {evaluation.figures[gate.metric]:.4g}", style="red")
-    if not json:
+        stdout().print(evaluation_table(evaluation))
+    has_failed = print_failed_gates(reporting.gates, evaluation.figures, messages)
+    if not reporting.json:
         typer.echo(evaluation.line)
-    return ExitCode.FAILED if held or evaluation.failed else ExitCode.DONE
+    return ExitCode.FAILED if has_failed or evaluation.failed else ExitCode.DONE
 
 
-def _table(evaluation: Evaluation) -> Table:
-    table = Table(box=None, padding=(0, 2), header_style="dim", caption=evaluation.intervals, caption_justify="left")
-    table.add_column("figure")
-    for column in ("value", "from", "to"):
-        table.add_column(column, justify="right")
-    for name, estimate in evaluation.estimates.items():
-        digits = 1 if name.endswith("_m") else 3
-        values = (estimate.value, estimate.low, estimate.high)
-        table.add_row(name, *("-" if math.isnan(value) else f"{value:.{digits}f}" for value in values))
-    return table
+def _report_comparison(
+    comparison: Comparison, models: Sequence[str], reporting: _Reporting, messages: Console
+) -> ExitCode:
+    if reporting.out is not None:
+        save_comparison(comparison, models, reporting.datasets, reporting.out, messages)
+    print_failures(comparison.gained, "no fix from the baseline: ", messages)
+    print_failures(comparison.lost, "no fix from the candidate: ", messages)
+    lost = set(comparison.lost)
+    print_failures(
+        [scene for scene in comparison.candidate.failed if scene not in lost], "no fix from either: ", messages
+    )
+    if reporting.json:
+        typer.echo(orjson.dumps(comparison_document(comparison, models, reporting.datasets)))
+    else:
+        print_comparison(comparison, models, stdout())
+    has_failed = print_failed_gates(reporting.gates, comparison.figures, messages)
+    if not reporting.json:
+        typer.echo(comparison.line)
+    return ExitCode.FAILED if has_failed or comparison.candidate.failed else ExitCode.DONE

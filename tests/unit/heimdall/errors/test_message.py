@@ -170,7 +170,7 @@ def test_what_users_get_is_plain_text(tmp_path):
 
 
 @pytest.mark.parametrize("command", ["evaluate", "model features"])
-def test_commands_without_options_for_reading_advise_none(tmp_path, command):
+def test_commands_that_lack_some_options_for_reading_advise_none(tmp_path, command):
     """The note on 12-bit samples keeps its finding, but does not advise `--bits`."""
     examples = PACKAGE.parent / "examples"
     metadata = json.loads((examples / "scene.sigmf-meta").read_text())

@@ -22,7 +22,6 @@ from heimdall.inputs.tasks.listing import Task
 from heimdall.inputs.text.tables import TableRow, has_header, read_table, read_text, with_plain_spaces
 from heimdall.wire.geo import Point
 from heimdall.wire.text import abridged, printable
-from heimdall.wire.validation import explain
 
 _TASK_COLUMNS: Final = (
     ("task", "task_id", "taskid", "task_name"),
@@ -107,8 +106,9 @@ def _labelled(row: TableRow) -> _Row | None:
     numbers = row.numbers((*_POSITION, "sigma_m"))
     try:
         truth = Point(coordinates=(numbers["longitude"], numbers["latitude"]))
-    except ValidationError as error:
-        raise CaptureError(f"{row.where}: {explain(error)}") from None
+    except ValidationError:
+        position = f"latitude {numbers['latitude']:g}, longitude {numbers['longitude']:g}"
+        raise CaptureError(f"{row.where}: {position} is no position on Earth: give WGS84 degrees") from None
     if not 0 <= (sigma_m := numbers.get("sigma_m", 0.0)) < math.inf:
         raise CaptureError(f"{row.where}: sigma_m must be zero or more metres, not {sigma_m:g}")
     return _Row(row.where, printable(row.cells["task"]), Label(truth, row.cells.get("block"), sigma_m))

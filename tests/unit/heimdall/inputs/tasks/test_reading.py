@@ -156,9 +156,10 @@ def test_tasks_are_read_one_at_a_time(sessions):
     for number in range(count):
         (sessions / f"copy{number}").symlink_to("a")
     read("sessions/a")  # Imports and caches.
+    options = ReadOptions(sample_rate=SAMPLE_RATE, receivers="sites.csv")
     tracemalloc.start()
     try:
-        tasks = heimdall.read_tasks(sessions, ReadOptions(sample_rate=SAMPLE_RATE, receivers="sites.csv"))
+        tasks = heimdall.read_tasks(sessions, options)
         assert sum(task.job.length == SAMPLES for task in tasks) == count + 2
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:

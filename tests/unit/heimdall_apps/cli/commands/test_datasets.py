@@ -47,7 +47,7 @@ def test_locate_gives_a_row_for_each_task(sessions):
         file.write_bytes(b"")
     ran = heimdall("locate", *TASKS, "--model", "net.onnx", "--csv")
     rows = list(csv.DictReader(io.StringIO(ran.stdout)))
-    assert (ran.exit_code, [row["transmission"] for row in rows]) == (1, [*NAMES[:3], "'=004\\x1b[2J"])
+    assert (ran.exit_code, [row["transmission"] for row in rows]) == (1, [*NAMES[:3], "'=004\\u001b[2J"])
     assert "malformed_iq" in rows[1]["error"]
     for seed in (0, 2, 3):
         assert float(rows[seed]["latitude"]) == pytest.approx(position_of(seed)[0], abs=1e-5)
@@ -59,7 +59,7 @@ def test_every_output_names_the_labelled_tasks(output):
     ran = heimdall("locate", *LABELLED, "--model", "net.onnx", output)
     assert ran.exit_code == 0, ran.output
     assert [name in ran.stdout for name in ("001", "002", "003", "=004")] == [True, True, True, False]
-    assert "tasks without a label (1): =004\\x1b[2J" in ran.stderr
+    assert "tasks without a label (1): =004\\u001b[2J" in ran.stderr
 
 
 def test_tasks_are_resampled_with_one_note_and_sigmf_folders_are_read_too():
@@ -72,7 +72,7 @@ def test_tasks_are_resampled_with_one_note_and_sigmf_folders_are_read_too():
         Path("drives", day, "a.sigmf-data").write_bytes(tone())
     ran = heimdall("locate", "drives", "--model", "net.onnx", "--json")
     names = [json.loads(line)["transmission"] for line in ran.stdout.splitlines()]
-    assert names == ["drives/monday/a.sigmf-meta", "drives/tuesday/a.sigmf-meta"]
+    assert names == ["drives/monday/a", "drives/tuesday/a"]
 
 
 def test_missing_files_are_the_reason_if_the_model_needs_more_receivers(sessions):

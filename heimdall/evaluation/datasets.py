@@ -106,13 +106,21 @@ def open_dataset(
             paths.append(Path(source))
         has_tasks = (not has_sigmf or bool(reading.receivers)) and folders.add(source)
         if not (has_sigmf or has_tasks):
-            sigmf = "" if source.startswith(S3) else f"no {META_SUFFIX} or {COLLECTION_SUFFIX} file, and "
-            raise CaptureError(f"{source}: contains {sigmf}{NO_TASKS}")
+            raise _no_recordings(source)
     tasks = folders.matched()
     if table is None:
         return DataSet(paths, tasks, {}, reading)
     labels = _labels(table, tasks, report)
     return DataSet(paths, tasks if keeps_all else tasks.only(labels), labels, reading)
+
+
+def _no_recordings(source: str) -> CaptureError:
+    if source.startswith(S3):
+        return CaptureError(f"{source}: contains {NO_TASKS}. Other formats, such as SigMF, are read only from a disk")
+    return CaptureError(
+        f"{source}: contains no {META_SUFFIX} or {COLLECTION_SUFFIX} file, and {NO_TASKS}. Other formats are not read "
+        "from folders"
+    )
 
 
 def _file(source: str) -> Path:

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 import orjson
 
 from heimdall.errors import CaptureError, option
-from heimdall.errors.jobs import ClaimMissing, JobError
+from heimdall.errors.jobs import JobError, ReceiverMismatch
 from heimdall.errors.message import Message
 from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.parsing.channels import Fetched, choose_channels
@@ -115,4 +115,4 @@ def stated_for(task: Task, names: Iterable[str], options: ReadOptions) -> Stated
 
 
 def _no_file(task: Task, receiver_id: str) -> JobError:
-    return ClaimMissing(f"{task.location} has no file of the receiver {receiver_id}")
+    return ReceiverMismatch(f"{task.location} has no file of the receiver {receiver_id}")

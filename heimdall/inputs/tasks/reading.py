@@ -142,7 +142,8 @@ class Tasks:
             try:
                 yield reader.read(task, contents)
             except JobError as error:
-                yield Transmission(task.name, LocalizationError(Problem.model_validate(error.problem(None))))
+                problem = error.problem(None) | {"detail": printable(error.detail), "errors": None}
+                yield Transmission(task.name, LocalizationError(Problem.model_validate(problem)))
             except CaptureError as error:
                 yield Transmission(task.name, error.with_traceback(None))
 
@@ -189,9 +190,9 @@ class _Reader:
         return Transmission(
             task.name,
             loaded.capture,
-            ignored=tuple(IgnoredReceiver(id=own, reason=fault.detail) for own, fault in fetched.absent),
+            ignored=tuple(IgnoredReceiver(id=own, reason=printable(fault.detail)) for own, fault in fetched.absent),
             start_s=loaded.start_s,
-            doubts={WarningCode.FILES_CUT: fetched.cut} if fetched.cut else None,
+            doubts={WarningCode.FILES_CUT: printable(fetched.cut)} if fetched.cut else None,
         )
 
     def _files(self, task: Task) -> dict[str, str]:

@@ -15,6 +15,10 @@ from heimdall_apps.cli.options.workers import WorkerOptions
 from heimdall_apps.shadowing import why_worker_is_hidden
 
 MODEL_HELP: Final = f"{ADDRESS_HELP} Implies --local."
+_FOREIGN_VECTORS: Final = (
+    "The golden vectors in --contract may be another model's: give a contract without them, or, for a registered "
+    "version, --contract-from"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +60,9 @@ class ModelOptions(WorkerOptions):
             with self._from_mlflow(address, contract) as files:
                 return load_here(*files, address)
         except ModelRejected as error:
-            raise CaptureError(f"{'the built-in model' if address is None else '--model'} {error}") from None
+            is_foreign = contract is not None and ": golden[" in error.reason
+            advice = f". {_FOREIGN_VECTORS}" if is_foreign else ""
+            raise CaptureError(f"{'the built-in model' if address is None else '--model'} {error}{advice}") from None
 
     def _from_mlflow(self, address: str, contract: Path | None) -> AbstractContextManager[tuple[Path, Path | None]]:
         if reason := why_worker_is_hidden():

@@ -86,6 +86,8 @@ def test_file_without_a_contract_takes_one_from_the_option(locate, tmp_path):
     (tmp_path / "draft.json").write_text(json.dumps(contract()))
     moved = latitude(locate(tmp_path / "bare.onnx", "--contract", tmp_path / "draft.json"))
     assert moved - latitude(locate(tmp_path / "first.onnx")) == pytest.approx(FAR, abs=1e-5)
+    (tmp_path / "first.json").write_text(onnx.load(tmp_path / "first.onnx").metadata_props[0].value)
+    assert "may be another model's" in locate(tmp_path / "bare.onnx", "--contract", tmp_path / "first.json").stderr
     refused = locate(tmp_path / "bare.onnx", "--contract-from", 1)
     assert (refused.exit_code, "applies only to a registered version" in refused.stderr) == (2, True)
 

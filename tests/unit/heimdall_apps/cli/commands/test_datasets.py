@@ -53,6 +53,18 @@ def test_locate_gives_a_row_for_each_task(sessions):
         assert float(rows[seed]["latitude"]) == pytest.approx(position_of(seed)[0], abs=1e-5)
 
 
+def test_folder_whose_name_is_not_utf8_appears_in_reasons_and_errors(sessions):
+    """JSON cannot hold such a name as it is."""
+    (sessions / "001/websdr_1.npy").unlink()
+    for file in sessions.glob("002/*.npy"):
+        file.write_bytes(b"")
+    sessions.rename("gr\udcfcn")
+    ran = heimdall("locate", "gr\udcfcn", *DESCRIBED, "--model", "net.onnx", "--json")
+    fix, error, *_ = map(json.loads, ran.stdout.splitlines())
+    assert "001 has no file" in fix["receivers_ignored"][0]["reason"]
+    assert "002/websdr_1.npy has no samples" in error["detail"]
+
+
 @pytest.mark.parametrize("output", ["--json", "--geojson", "--kml", "--tracks", "--verbose"])
 def test_every_output_names_the_labelled_tasks(output):
     """The others are named in a warning."""

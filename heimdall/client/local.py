@@ -50,7 +50,7 @@ def load_here(model: ModelPath | None, contract: Path | None = None, name: str |
     address = "" if model is None else os.fspath(model)
     if address.startswith(MLFLOW_SCHEMES):
         raise ModelRejected(
-            f"{address}: only the commands load a model from MLflow, as in `heimdall locate --model {address}`. In "
+            f"{address}: only the commands load a model from MLflow, as `heimdall locate --model` does. In "
             "Python, give the path of an ONNX file"
         )
     return Here(FileModel(BUILTIN if model is None or names_builtin(address) else Path(model), contract, name))

@@ -7,13 +7,12 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import groupby
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from heimdall.client.steps.prepare import transmission_of
 from heimdall.errors import CaptureError
 from heimdall.evaluation.label_table import match_labels
 from heimdall.evaluation.labels import Label, recordings_in
-from heimdall.inference.contract.document import ModelContract
 from heimdall.infra.s3.client import S3
 from heimdall.inputs.files.combine import is_one_scene
 from heimdall.inputs.files.load import load_scenes
@@ -24,6 +23,9 @@ from heimdall.inputs.job.omissions import InputReport
 from heimdall.inputs.job.transmission import Transmission
 from heimdall.inputs.tasks.reading import NO_TASKS, TaskFolders, Tasks
 from heimdall.wire.text import abridged, printable
+
+if TYPE_CHECKING:  # Contracts need SciPy, without which `heimdall locate` starts sooner.
+    from heimdall.inference.contract.document import ModelContract
 
 logger = logging.getLogger(__name__)
 

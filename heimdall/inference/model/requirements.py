@@ -4,12 +4,14 @@ The rules take plain values, so they also apply to a document that is not valid.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from heimdall.errors.jobs import JobError, MalformedMetadata, ReceiverMismatch, SampleRateMismatch
-from heimdall.inference.contract.document import ModelContract
 from heimdall.wire.forms import example
 from heimdall.wire.problems import ProblemError
+
+if TYPE_CHECKING:  # Contracts need SciPy, without which `heimdall locate` starts sooner.
+    from heimdall.inference.contract.document import ModelContract
 
 RATE_TOLERANCE: Final = 1e-3
 _WHY_NEEDED: Final = {

@@ -2,14 +2,13 @@
 
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import orjson
 
 from heimdall.errors import CaptureError, option
 from heimdall.errors.jobs import JobError, ReceiverMismatch
 from heimdall.errors.message import Message
-from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.parsing.channels import Fetched, choose_channels
 from heimdall.inputs.files.readers.hints import hints_in_name
 from heimdall.inputs.files.readers.integers import raised
@@ -19,6 +18,9 @@ from heimdall.inputs.files.recording import StoredCapture
 from heimdall.inputs.files.samples import Interleaved, MemoryBytes
 from heimdall.inputs.tasks.listing import Task, suffix_of
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
+
+if TYPE_CHECKING:  # Contracts need SciPy, without which `heimdall locate` starts sooner.
+    from heimdall.inference.contract.document import ModelContract
 
 _OF_ARRAYS: Final = "cf32_le"
 """The datatype to declare if all files are arrays, which state their own."""

@@ -5,12 +5,11 @@ from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from heimdall.errors import CaptureError, LocalizationError, option
 from heimdall.errors.jobs import JobError, TooLarge
 from heimdall.errors.message import Message, joined
-from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.model.requirements import RATE_TOLERANCE
 from heimdall.infra.s3.client import S3Client
 from heimdall.inputs.files.formats import with_options
@@ -29,6 +28,9 @@ from heimdall.wire.problems import Problem
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.text import printable
 from heimdall.wire.warnings import WarningCode
+
+if TYPE_CHECKING:  # Contracts need SciPy, without which `heimdall locate` starts sooner.
+    from heimdall.inference.contract.document import ModelContract
 
 NO_TASKS: Final = "no folder with .npy or raw IQ files"
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from heimdall.infra.redis.client import RedisClient
 
 Outcome = LocalizationResult | BatchResult | Problem
-Since = datetime | timedelta | str
+Moment = datetime | timedelta | str
 
 _TIMEOUT_S: Final = 5.0
 _FIRST_WAIT_S: Final = 0.05
@@ -112,7 +112,13 @@ class Outcomes:
         return await self._get(model_pages_key(routing_key))
 
     async def recent(
-        self, *, session_id: str | None = None, since: Since | None = None, limit: int | None = DEFAULT_LIMIT
+        self,
+        *,
+        session_id: str | None = None,
+        since: Moment | None = None,
+        until: Moment | None = None,
+        model_version: str | int | None = None,
+        limit: int | None = DEFAULT_LIMIT,
     ) -> list[JobResult]:
         """Return the latest results of all publishers, newest first. Errors are not listed.
 
@@ -120,6 +126,8 @@ class Outcomes:
             session_id: only the results of this session.
             since: only results that were stored since this time. Give a `datetime` with a zone, a `timedelta` before
                 now, or text such as `2026-03-01T10:15:00Z` or `10min`.
+            until: only results that were stored before this time, in the same forms.
+            model_version: only the results that this version has given.
             limit: the largest number of results, or None for all.
 
         Raises:
@@ -129,7 +137,8 @@ class Outcomes:
         """
         if limit is not None and limit < 1:
             raise CaptureError(f"the limit must be at least 1, not {limit}")
-        selection = Selection(session_id=session_id, since_us=None if since is None else since_us(since, "since"))
+        version = None if model_version is None else str(model_version)
+        selection = Selection(None, session_id, *period_us(since, until), version)
         results: list[JobResult] = []
         while (left := sys.maxsize if limit is None else limit - len(results)) > 0:
             page = await self.page(selection, left)
@@ -167,23 +176,37 @@ class Outcomes:
             raise StoreUnreachable(f"Redis at {self._shown}: {why}{advice}") from error
 
 
-def since_us(since: Since, what: str) -> int:
+def period_us(since: Moment | None, until: Moment | None, prefix: str = "") -> tuple[int | None, int | None]:
+    """Return the bounds of a period as Unix microseconds.
+
+    Raises:
+        CaptureError: one is not valid, or the period is empty. The message puts `prefix` before their names.
+    """
+    first_us = None if since is None else unix_us(since, f"{prefix}since")
+    end_us = None if until is None else unix_us(until, f"{prefix}until")
+    if first_us is not None and end_us is not None and end_us <= first_us:
+        raise CaptureError(f"{prefix}until must be later than {prefix}since. As an age, it must be the smaller one")
+    return first_us, end_us
+
+
+def unix_us(moment: Moment, what: str) -> int:
     """Return a time, or the time that long ago, as Unix microseconds.
 
     Raises:
         CaptureError: it is not valid. The message refers to it as `what`.
     """
-    if isinstance(since, timedelta):
-        return round((time.time() - since.total_seconds()) * _US_PER_S)
-    if isinstance(since, datetime):
-        return round(since.timestamp() * _US_PER_S)
-    if age := _AGE.fullmatch(since):
+    if isinstance(moment, timedelta):
+        return round((time.time() - moment.total_seconds()) * _US_PER_S)
+    if isinstance(moment, datetime):
+        return round(moment.timestamp() * _US_PER_S)
+    if age := _AGE.fullmatch(moment):
         return round((time.time() - float(age[1]) * _SECONDS[age[2]]) * _US_PER_S)
     try:
-        return parse_datetime_ns(since) // _NS_PER_US
+        return parse_datetime_ns(moment) // _NS_PER_US
     except ValueError:
         raise CaptureError(
-            f"{what}: {since!r:.80} is neither a time such as 2026-03-01T10:15:00Z, nor an age such as 30s, 10min or 1h"
+            f"{what}: {moment!r:.80} is neither a time such as 2026-03-01T10:15:00Z, nor an age such as 30s, 10min "
+            "or 1h"
         ) from None
 
 

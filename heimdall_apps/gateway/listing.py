@@ -6,7 +6,7 @@ import orjson
 from fastapi import Response
 from pydantic import BaseModel, ConfigDict, Field
 
-from heimdall.client.outcomes import since_us
+from heimdall.client.outcomes import period_us
 from heimdall.inference.fields.json_fields import mark_geojson
 from heimdall.infra.redis.listing import Page, Selection
 from heimdall.numerics.geo.geojson import FixIdentity, point_feature
@@ -29,6 +29,12 @@ class ListQuery(BaseModel):
     since: Annotated[str, Field(max_length=64)] | None = Field(
         None, description="Only results that were stored since this ISO 8601 time, or an age such as 30s, 10min or 1h."
     )
+    until: Annotated[str, Field(max_length=64)] | None = Field(
+        None, description="Only results that were stored before this time, in the same forms as `since`."
+    )
+    model_version: Annotated[str, Field(max_length=128)] | None = Field(
+        None, description="Only results that this version of the model has given, such as 7."
+    )
     limit: int = Field(DEFAULT_LIMIT, ge=1, le=_MAX_LIMIT, description="Maximum number of results in this page.")
     cursor: Annotated[str, Field(pattern="^[0-9]{1,18}$")] | None = Field(
         None, description="The `next` of the previous page, to get the results before it."
@@ -39,17 +45,19 @@ class ListQuery(BaseModel):
         """Return the results that the query asks for, among those that the caller may see.
 
         Raises:
-            CaptureError: `since` is not valid.
+            CaptureError: `since` or `until` is not valid.
             GatewayProblem: the caller has no results of its own.
         """
         sees_all = caller.role is Role.OPERATE
         if caller.user is None and not sees_all:
             raise GatewayProblem("forbidden", "this token has no user whose results could be listed")
+        since_us, until_us = period_us(self.since, self.until, "query/")
         return Selection(
             publisher=None if sees_all else caller.user,
             session_id=self.session_id,
-            since_us=None if self.since is None else since_us(self.since, "query/since"),
-            before_us=None if self.cursor is None else int(self.cursor),
+            since_us=since_us,
+            before_us=until_us if self.cursor is None else int(self.cursor),  # A cursor lies before `until`.
+            model_version=self.model_version,
         )
 
     def response(self, page: Page) -> Response:

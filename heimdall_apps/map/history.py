@@ -8,7 +8,7 @@ from typing import Final
 
 import orjson
 
-from heimdall.client.outcomes import Outcomes, since_us
+from heimdall.client.outcomes import Outcomes, unix_us
 from heimdall.client.transport.subscriber import RawEvent
 from heimdall.errors import HeimdallError
 from heimdall.infra.redis.listing import Selection
@@ -46,7 +46,7 @@ async def restore(state: LiveState, outcomes: Outcomes, now_s: float) -> bool:
 async def _latest(state: LiveState, outcomes: Outcomes) -> list[bytes]:
     """Return as many results as the map keeps, newest first."""
     limits, bodies = state.limits, list[bytes]()
-    selection = Selection(since_us=since_us(timedelta(seconds=min(limits.forget_s, time.time())), "--forget"))
+    selection = Selection(since_us=unix_us(timedelta(seconds=min(limits.forget_s, time.time())), "--forget"))
     wanted = limits.sessions * limits.fixes_per_session
     for _ in range(_MOST_PAGES):
         page = await outcomes.page(selection, wanted - len(bodies))

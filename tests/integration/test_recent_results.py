@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from uuid import uuid4
 
 import numpy as np
@@ -81,6 +82,30 @@ async def test_gateway_pages_through_results_and_draws_them(gateway: RunningGate
     assert_rfc7946(drawn.json() | {"bbox": [-180, -90, 180, 90]})  # The collection has none of its own.
     points = [feature["id"] for feature in drawn.json()["features"] if feature["properties"]["kind"] == "fix"]
     assert points == [f"{name}/0/fix" for name in names]
+
+
+async def test_results_are_selected_by_version_and_period(
+    gateway: RunningGateway, shared_station: Station, jobs: Publisher, session: str
+) -> None:
+    """The gateway and Python agree, also across pages."""
+    between = datetime.now(UTC)
+    await jobs.locate(job_id=f"{session}-later", headers={"session_id": session})
+    async with Outcomes(shared_station.redis_url) as outcomes, gateway.client(OPERATOR) as http:
+        version = (await outcomes.recent(session_id=session))[0].model_version
+        for query, names in (
+            ({"until": between.isoformat()}, ["batch", "compact", "full"]),
+            ({"since": between.isoformat(), "model_version": version}, ["later"]),
+            ({"model_version": version}, ["later", "batch", "compact", "full"]),
+            ({"model_version": f"{version}0"}, []),
+        ):
+            in_python = [each.job_id for each in await outcomes.recent(session_id=session, **query)]
+            pages = [(await http.get(RESULTS, params=(params := query | {"session_id": session, "limit": 2}))).json()]
+            while cursor := pages[-1]["next"]:
+                pages.append((await http.get(RESULTS, params=params | {"cursor": cursor})).json())
+            at_gateway = [each["job_id"] for page in pages for each in page["results"]]
+            assert in_python == at_gateway == [f"{session}-{name}" for name in names], query
+        backwards = await http.get(RESULTS, params={"since": "10min", "until": "1h"})
+        assert "must be later than" in backwards.json()["detail"]
 
 
 async def test_map_starts_with_the_stored_results(shared_station: Station, jobs: Publisher, session: str) -> None:

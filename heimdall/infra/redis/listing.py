@@ -23,17 +23,19 @@ class Selection(NamedTuple):
 
     Attributes:
         since_us, before_us: bounds on the Unix time at which a result was listed. The first is inclusive.
+        model_version: no list is kept for it, so the results of other versions are read and skipped.
     """
 
     publisher: str | None = None
     session_id: str | None = None
     since_us: int | None = None
     before_us: int | None = None
+    model_version: str | None = None
 
     def matches(self, result: dict[str, Any]) -> bool:
         """Return whether a stored outcome belongs here. An id may have been used again since it was listed."""
-        is_mine = self.publisher in (None, result.get("publisher"))
-        return is_mine and self.session_id in (None, result.get("session_id")) and result.get("code") is None
+        wanted = {"publisher": self.publisher, "session_id": self.session_id, "model_version": self.model_version}
+        return result.get("code") is None and all(value in (None, result.get(name)) for name, value in wanted.items())
 
 
 class Page(NamedTuple):

@@ -36,6 +36,10 @@ class ListingOptions:
     since: Annotated[
         str | None, _listing("--since TIME", "Only results stored since this ISO 8601 time, or an age such as 10min.")
     ] = None
+    until: Annotated[str | None, _listing("--until TIME", "Only results stored before this time or age.")] = None
+    model_version: Annotated[
+        str | None, _listing("--model-version VERSION", "Only the results that this version has given.")
+    ] = None
     limit: Annotated[int, _listing("--limit N", "Maximum number of results.", min=1)] = DEFAULT_LIMIT
 
 
@@ -86,7 +90,13 @@ def result(
 
 async def _recent(url: str, listing: ListingOptions) -> list[JobResult]:
     async with Outcomes(url) as outcomes:
-        return await outcomes.recent(session_id=listing.session, since=listing.since, limit=listing.limit)
+        return await outcomes.recent(
+            session_id=listing.session,
+            since=listing.since,
+            until=listing.until,
+            model_version=listing.model_version,
+            limit=listing.limit,
+        )
 
 
 async def _look_up(url: str, jobs: Sequence[str], wait_s: float) -> list[Outcome | None]:

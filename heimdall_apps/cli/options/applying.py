@@ -128,7 +128,12 @@ RULES: Final = (
         needs="--cot",
         is_harmless=True,
     ),
-    Rule("result", "--session --since --limit", "it selects among the recent results", needs="--recent"),
+    Rule(
+        "result",
+        "--session --since --until --model-version --limit",
+        "it selects among the recent results",
+        needs="--recent",
+    ),
     Rule("result", "--wait", "to wait for new results, use `heimdall follow`", not_with="--recent"),
     Rule("locate follow result", "--shared-error", "it applies only to tracks", needs="--tracks", is_harmless=True),
 )

@@ -294,5 +294,9 @@ async def test_result_command_lists_recent_results(heimdall: Run, redis_url: str
             store.zadd("heimdall:recent:{1}:all", {job_id: score})
     ran = await heimdall("result", "--recent", "--limit", "2", "--json")
     assert (ran.exit_code, [orjson.loads(line)["job_id"] for line in ran.stdout.splitlines()]) == (0, ["c", "b"])
+    ran = await heimdall("result", "--recent", "--until", "1970-01-01T00:00:00.000002Z", "--json")
+    assert [orjson.loads(line)["job_id"] for line in ran.stdout.splitlines()] == ["b", "a"]
+    for version, code in ((result("a").model_version, 0), ("another", 3)):
+        assert (await heimdall("result", "--recent", "--model-version", version)).exit_code == code
     for words, code in (("--recent --since 1h", 3), ("--recent --session x", 3), ("a --recent", 2), ("a --limit 1", 2)):
         assert (await heimdall("result", *words.split())).exit_code == code, words

@@ -40,7 +40,7 @@ from worker.rollout.plan import PREVIOUS_TAG, PRODUCTION, Rollout, VersionRecord
 from worker.rollout.registry.client import Registry
 
 _HEIMDALL: Final = (sys.executable, "-P", "-m", "heimdall_apps.cli")
-_SHARED: Final = ("HEIMDALL_AMQP_URL", "HEIMDALL_REDIS_URL", "HEIMDALL_MLFLOW_TRACKING_URI")
+_SHARED: Final = ("HEIMDALL_AMQP_URL", "HEIMDALL_REDIS_URL", "HEIMDALL_MLFLOW_TRACKING_URI", "HEIMDALL_MODEL_NAME")
 _LOCK_TIMEOUT_S: Final = 0.5
 """Timeout in seconds for locking the data folder.
 

@@ -20,7 +20,7 @@ import typer
 from heimdall.client.local import Locator
 from heimdall.errors import HeimdallError
 from heimdall.inference.builtin import BUILTIN
-from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, check_name, check_tracking_uri
+from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, NAME_VARIABLES, check_name, check_tracking_uri
 from heimdall_apps.cli.console.exits import ExitCode, command_app, error_exit
 from heimdall_apps.cli.console.messages import stderr
 from heimdall_apps.cli.options.parameters import option
@@ -144,7 +144,7 @@ def _foreign_registry(tracking_uri: str | None, name: str | None, model: str | N
     if model is not None:
         reason = "--model would change the roll-out in your MLflow: omit it, and use `heimdall model register`"
         raise error_exit("up", reason, ExitCode.USAGE)
-    name = name or os.environ.get("HEIMDALL_MODEL_NAME") or os.environ.get("MLFLOW_MODEL_NAME") or DEFAULT_NAME
+    name = name or next(filter(None, map(os.environ.get, NAME_VARIABLES)), DEFAULT_NAME)
     registry = ForeignRegistry.at(tracking_uri, name)
     try:
         registry.state()

@@ -64,7 +64,7 @@ def promote(
         promotion=rollouts.promotion(version),
         preflight=partial(_promotion_preflight, rollouts, version, fleet.url, registry.name, force=force),
     )
-    _run(fleet, order, report=report)
+    _run(fleet, order, registry, report=report)
 
 
 @app.command()
@@ -72,7 +72,7 @@ def promote(
 def rollback(*, fleet: o.FleetOptions, registry: o.RegistryOptions) -> None:
     """Restore the last good production version, and mark the current version as failed."""
     rollouts, user = _rollouts(registry), _user(fleet.url)
-    _run(fleet, Order("rollback", "reload", registry.name, promotion=rollouts.rollback_by(user)))
+    _run(fleet, Order("rollback", "reload", registry.name, promotion=rollouts.rollback_by(user)), registry)
 
 
 @app.command()
@@ -103,7 +103,7 @@ def canary(  # noqa: PLR0913 - a command's options
             change=lambda: rollouts.canary(tried, share, expect_change=expect_change, split=split),
             preflight=partial(_warnings, rollouts, tried),
         )
-    _run(fleet, order)
+    _run(fleet, order, registry)
 
 
 @app.command()
@@ -123,7 +123,7 @@ def shadow(
             change=lambda: rollouts.shadow(str(version)),
             preflight=partial(_warnings, rollouts, str(version)),
         )
-    _run(fleet, order)
+    _run(fleet, order, registry)
 
 
 @app.command()
@@ -134,7 +134,7 @@ def pause(
     """Pause one worker, or the whole fleet including workers that start later."""
     rollouts, user = _rollouts(registry), _user(fleet.url)
     change = None if instance else lambda: rollouts.pause(user, reason)
-    _run(fleet, Order("pause", "pause", registry.name, instance, change))
+    _run(fleet, Order("pause", "pause", registry.name, instance, change), registry)
 
 
 @app.command()
@@ -142,7 +142,7 @@ def pause(
 def resume(*, instance: o.Instance = None, fleet: o.FleetOptions, registry: o.RegistryOptions) -> None:
     """Resume the whole fleet, or one worker (unless the fleet is paused)."""
     rollouts = _rollouts(registry)
-    _run(fleet, Order("resume", "resume", registry.name, instance, None if instance else rollouts.resume))
+    _run(fleet, Order("resume", "resume", registry.name, instance, None if instance else rollouts.resume), registry)
 
 
 @app.command()
@@ -153,7 +153,7 @@ def drain(
     """Pause, and wait until every job in progress is finished."""
     rollouts, user = _rollouts(registry), _user(fleet.url)
     change = None if instance else lambda: rollouts.pause(user, reason)
-    _run(fleet, Order("drain", "drain", registry.name, instance, change))
+    _run(fleet, Order("drain", "drain", registry.name, instance, change), registry)
 
 
 @app.command()
@@ -218,10 +218,14 @@ def _user(url: str) -> str:
         return f"user id {os.getuid()}"
 
 
-def _run(fleet: o.FleetOptions, order: Order, *, report: bool = False) -> None:
+def _run(
+    fleet: o.FleetOptions, order: Order, registry: o.RegistryOptions | None = None, *, report: bool = False
+) -> None:
     """Execute the operator's command, print the result, and exit with the matching exit code."""
     silence_amqp()
     console = stdout()
+    if registry is not None and order.instance is None and not fleet.json:
+        console.print(f"For {registry}:", soft_wrap=True)
     try:
         with live(console, wanted=not fleet.json) as watch:
             act = _execute_with_report if report else _execute

@@ -1,8 +1,10 @@
 """Options shared by the commands of `heimdall ctl`, and checks of their values."""
 
+import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Annotated, Final
 
 import typer
@@ -14,6 +16,11 @@ DEFAULT_TRACKING_URI: Final = "http://127.0.0.1:5000"
 DEFAULT_NAME: Final = plan.DEFAULT_NAME
 DEFAULT_TIMEOUT_S: Final = 60.0
 """Default time to wait for the workers. It exceeds the model validation limit, HEIMDALL_PROOF_TIMEOUT_S."""
+
+URI_VARIABLES: Final = ["HEIMDALL_MLFLOW_TRACKING_URI", "MLFLOW_TRACKING_URI"]
+NAME_VARIABLES: Final = ["HEIMDALL_MODEL_NAME", "MLFLOW_MODEL_NAME"]
+"""As for a worker, the first that is set counts. A running `heimdall up` provides the first if the user has not."""
+_LOGIN_OR_QUERY: Final = re.compile(r"(?<=://)(?!/).*@|\?.*")
 
 _registry: Final = panel("Registry")
 
@@ -52,6 +59,16 @@ def check_tracking_uri(uri: str | None) -> str | None:
     except ValueError as error:
         raise typer.BadParameter(f"it {error}") from None
     return uri
+
+
+def check_source_uri(uri: str) -> str | None:
+    """Validate the URI for a command that may need no registry. MLflow's own variable may be meant for other work."""
+    return uri if uri == os.environ.get(URI_VARIABLES[-1]) else check_tracking_uri(uri)
+
+
+def shown_uri(uri: str) -> str:
+    """Return a registry's URI without its log-in and its parameters, which may hold a password."""
+    return _LOGIN_OR_QUERY.sub("", uri)
 
 
 Version = Annotated[
@@ -94,18 +111,13 @@ Instance = Annotated[
         "--instance NAME", "Send the command to this worker only, without changing the registry.", callback=_instance
     ),
 ]
-TrackingUri = Annotated[
-    str,
-    _registry(
-        "--tracking-uri URI",
-        "URL of the MLflow server, or of its database: sqlite:///…",
-        envvar="HEIMDALL_MLFLOW_TRACKING_URI",
-        callback=check_tracking_uri,
-    ),
-]
+_tracking_uri: Final = partial(
+    _registry, "--tracking-uri URI", "URL of the MLflow server, or of its database: sqlite:///…", envvar=URI_VARIABLES
+)
+TrackingUri = Annotated[str, _tracking_uri(callback=check_tracking_uri)]
+SourceUri = Annotated[str, _tracking_uri(callback=check_source_uri)]
 Name = Annotated[
-    str,
-    _registry("--name NAME", "Name of the registered model.", envvar="HEIMDALL_MODEL_NAME", callback=check_name),
+    str, _registry("--name NAME", "Name of the registered model.", envvar=NAME_VARIABLES, callback=check_name)
 ]
 Timeout = Annotated[
     float, option("--timeout SECONDS", "How long to wait for the workers' replies, in seconds.", min=0.1)
@@ -128,3 +140,7 @@ class RegistryOptions:
 
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI
     name: Name = DEFAULT_NAME
+
+    def __str__(self) -> str:
+        """Name both, for a command that writes."""
+        return f"the model {self.name} in the registry {shown_uri(self.tracking_uri)}"

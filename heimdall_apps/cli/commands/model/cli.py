@@ -18,9 +18,11 @@ from heimdall_apps.cli.commands.ctl.options import (
     DEFAULT_TRACKING_URI,
     AsJson,
     Name,
+    SourceUri,
     TrackingUri,
     Version,
     check_version,
+    shown_uri,
 )
 from heimdall_apps.cli.commands.model import options as o
 from heimdall_apps.cli.commands.model.check.command import Conditions, check_model
@@ -51,7 +53,7 @@ def check(  # noqa: PLR0913 - a command's options
     model: o.ModelArgument,
     *,
     contract: o.Contract = None,
-    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
+    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
     max_batch: o.MaxBatch = 32,
     run: o.RunOptions,
     providers: o.ProviderOptions,
@@ -213,7 +215,7 @@ def init(  # noqa: PLR0913 - a command's options
         option("--like DRAFT", "Start from the values of an existing contract."),
     ] = None,
     described: FileOptions,
-    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
+    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
     target: o.Target,
 ) -> None:
     """Draft a contract from the ONNX graph, and list the values that you must still fill in."""
@@ -252,7 +254,7 @@ def familiar(  # noqa: PLR0913 - a command's options
             max=0.5,
         ),
     ] = 0.01,
-    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
+    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
     target: o.Target,
 ) -> None:
     """Add an out-of-distribution check to the contract, which flags jobs unlike the training data."""
@@ -305,7 +307,7 @@ def golden(  # noqa: PLR0913 - a command's options
     add: Annotated[bool, option("--add", "Keep the contract's existing vectors.")] = False,
     described: FileOptions,
     stamps: StampOptions,
-    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
+    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
     target: o.Target,
     run: o.RunOptions,
 ) -> None:
@@ -343,7 +345,7 @@ def features(  # noqa: PLR0913 - a command's options
     output: Annotated[Path, option("-o --output FILE", "The .npz file to write.")],
     contract: o.Contract = None,
     unlabelled: Annotated[bool, option("--unlabelled", "Also include recordings without ground truth.")] = False,
-    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
+    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
     force: Annotated[bool, option("--force", "Replace the output if it exists.")] = False,
 ) -> None:
     """Write the model's inputs as workers compute them, with the ground truths, for training."""
@@ -373,7 +375,7 @@ def quantize(  # noqa: PLR0913 - a command's options
         ),
     ] = False,
     json: Annotated[bool, option("--json", "Print the comparison as one line of JSON.")] = False,
-    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
+    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
     run: o.RunOptions,
 ) -> None:
     """Make a network faster with 8-bit integers, and compare it with the original on held-out recordings."""
@@ -409,6 +411,7 @@ def migrate(tracking_uri: TrackingUri = DEFAULT_TRACKING_URI) -> None:
     with _errors():
         migrated, copy = Registry(tracking_uri, DEFAULT_NAME).migrate()
     console = stdout(soft_wrap=True)
+    console.print(f"For the registry {shown_uri(tracking_uri)}:")
     console.print("The registry is migrated." if migrated else "The registry needs no migration.")
     if copy is not None:
         console.print(f"A backup of its earlier state is in {copy}")

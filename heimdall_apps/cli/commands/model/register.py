@@ -10,7 +10,7 @@ from rich.console import Console
 from heimdall.client.transport.control import open_fleet
 from heimdall.errors import BrokerUnreachable, ModelRejected
 from heimdall_apps.cli.commands.ctl.execution import NoWorkers, carry_out, promote
-from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, DEFAULT_TIMEOUT_S
+from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, DEFAULT_TIMEOUT_S, RegistryOptions
 from heimdall_apps.cli.commands.ctl.order import Order
 from heimdall_apps.cli.commands.ctl.preflight import objections, warnings_about
 from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
@@ -114,6 +114,7 @@ def _complete(
     if record.digest is None:
         record = record_manifest(found, registry, record)
     console.print(f"{wanted.name} version {record.version} is complete, {record.digest}")
+    console.print(f"It belongs to {RegistryOptions(wanted.tracking_uri, wanted.name)}.")
     if wanted.alias is not None and _has_production(registry):
         return _join(record.version, registry, wanted, console)
     if wanted.alias is not None:
@@ -136,6 +137,7 @@ def _add(found: Candidate, registry: Registry, wanted: Registration, console: Co
     if created is not None:
         console.print(f"Created a new registry {created}, because none existed.")
     console.print(f"{wanted.name} version {version} is registered, {found.digest}")
+    console.print(f"It belongs to {RegistryOptions(wanted.tracking_uri, wanted.name)}.")
     if TRAINING_RUN_TAG in found.lineage:
         console.print(f"Its tag {TRAINING_RUN_TAG} links it to the training run {found.lineage[TRAINING_RUN_TAG]}.")
     if wanted.inherit_contract:

@@ -74,7 +74,8 @@ class Completer:
         lack = f"version {record.version} has no {'golden vectors' if contract_path(directory) else 'contract'}"
         donor = serving or self._serving_besides(record.version)
         if donor is None:
-            raise ModelRejected(f"{lack}, and no version has served from which it could inherit. {_by_hand(record)}")
+            remedy = _by_hand(record, "--inherit-contract")
+            raise ModelRejected(f"{lack}, and no version has served from which it could inherit. {remedy}")
         if not self.registry.allows_inheritance():
             raise ModelRejected(
                 f"{lack}. To let it and later versions inherit from the serving version, set the registered model's "
@@ -137,6 +138,7 @@ def _manifest_of(directory: Path, inherited_from: str | None = None) -> Manifest
     )
 
 
-def _by_hand(record: VersionRecord | None) -> str:
-    then = f"run `{record.register_command('--contract contract.json')}`" if record else "give it with --contract"
+def _by_hand(record: VersionRecord | None, *options: str) -> str:
+    command = record and record.register_command("--contract contract.json", *options)
+    then = f"run `{command}`" if command else "give it with --contract"
     return f"Make its contract with `heimdall model init` and `heimdall model golden`, then {then}"

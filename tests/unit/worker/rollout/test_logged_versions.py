@@ -166,6 +166,20 @@ async def test_canary_that_lacks_only_the_tag_serves_once_that_is_set(team, work
     assert team.registry.allows_inheritance()
 
 
+async def test_cure_for_a_first_version_keeps_stages_and_lets_later_ones_inherit(registry_file, tmp_path, monkeypatch):
+    """An alias would override all later moves of stages."""
+    team = Team(f"sqlite:///{shutil.copy(registry_file, tmp_path)}", tmp_path)
+    team.stage(team.log(retrained()), "Production")
+    command = re.findall("`(heimdall model register .*?)`", await (worker := Worker(team)).refusal())[-1]
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "contract.json").write_text(onnx.load(write_model(tmp_path / "first.onnx")).metadata_props[0].value)
+    assert (ran := await run(team, command)).exit_code == 0, ran.output
+    assert team.aliases() == {}
+    await worker.swapper.sync()
+    team.stage(team.log(retrained(SLIGHTLY)), "Production")
+    assert await worker.swapper.sync() == "production 2"
+
+
 async def test_version_without_golden_vectors_keeps_its_own_contract(team, worker):
     """Only the recordings come from the serving version."""
     model = retrained(SLIGHTLY)

@@ -163,7 +163,7 @@ def draft_contract(found: Candidate, like: Path | None, stated: Stated) -> tuple
     if stated.preset is not None and stated.preset.template is not None:
         if like is not None:
             raise NoSuchModel(f"--preset {stated.preset} and --like each give a whole draft: choose one")
-        like, stated = stated.preset.template, replace(stated, preset=None)
+        like, stated = stated.preset.template, replace(stated, preset=None, network=stated.preset)
     file = structure(found)
     drafted = draft(file, None if like is None else _known(like), stated)
     if stated.values and not drafted.missing:

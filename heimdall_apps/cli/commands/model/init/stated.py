@@ -1,6 +1,6 @@
 """Apply `--preset`, `--recording` and `--set` to a draft contract, and derive the values that they imply."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -66,11 +66,13 @@ class Stated:
     Attributes:
         recording: a recording representative of the training data.
         values: contract values keyed by JSON path. The path of an input's field may omit `inputs/NAME/`.
+        network: the preset of a network, once its template has been taken as the draft's start.
     """
 
     preset: Preset | None = None
     recording: JobDataset | None = None
     values: Mapping[str, Any] = field(default_factory=dict)
+    network: Preset | None = None
 
 
 def parse_value(text: str) -> tuple[str, Any]:
@@ -121,6 +123,10 @@ def apply_stated(document: Document, questions: Questions, stated: Stated) -> No
         answer(place, value)
     _choose_receivers(document, questions, stated)
     _choose_uncertainty(document, questions, stated)
+    if stated.network is Preset.TRIANGULATION_MODEL:
+        for place in (place for place, feature in features.items() if feature == "receiver_features"):
+            if columns := _repeating_columns(document, value_at(document, f"{place}/columns")):
+                answer(f"{place}/columns", columns)
     for place, value in _implied(document, features, stated.preset):
         if place in questions and value is not None:
             answer(place, value)
@@ -152,6 +158,23 @@ def _choose_uncertainty(document: Document, questions: Questions, stated: Stated
         questions.pop("uncertainty/kind", None)
         if section.setdefault("sigma_m", None) is None:
             questions["uncertainty/sigma_m"] = CONSTANT_SIGMA
+
+
+def _repeating_columns(document: Document, columns: Sequence[Document] | None) -> list[Document] | None:
+    """Fill in the columns of a network that scales the receivers' positions as it does its target.
+
+    Return None while a value is still unknown.
+    """
+    known = partial(value_at, document)
+    repeated = {
+        f"{known(f'position/axes/{axis}')}_m": {key: known(f"position/{key}/{axis}") for key in ("offset", "scale")}
+        for axis in range(2)
+    } | {"signal_present": {"threshold_db": known("measurement/signal_above_db")}}
+    filled = [
+        {key: repeated.get(column["name"], {}).get(key) if value is None else value for key, value in column.items()}
+        for column in columns or ()
+    ]
+    return None if any(None in column.values() for column in filled) else filled
 
 
 def _of_preset(document: Document, mels: list[str], preset: Preset) -> Iterator[tuple[str, Any]]:

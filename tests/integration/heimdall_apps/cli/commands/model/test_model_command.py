@@ -23,6 +23,7 @@ from typer.testing import CliRunner
 from heimdall.inference.builtin import BUILTIN
 from heimdall.inference.contract.document import METADATA_KEY, ModelContract
 from heimdall.inference.model.files import file_digest
+from heimdall_apps.cli.commands.ctl.options import shown_uri
 from heimdall_apps.cli.main import app
 from tests.support.checked_models import proven
 from tests.support.checkout import ROOT
@@ -391,6 +392,38 @@ def test_register_stores_external_weights(run, model, tmp_path, tracking_uri, na
     record = registry.find(alias="production")
     with registry.download(record) as directory:
         assert load_version(directory, record, LoadOptions(2)).label == "1"
+
+
+def test_commands_read_the_variables_of_mlflow(model, tracking_uri, name, nobody):
+    """Heimdall's own take precedence. A registry that Heimdall cannot use does not hinder work on a file."""
+
+    def heimdall(*words, **variables):
+        env = dict.fromkeys(("HEIMDALL_MLFLOW_TRACKING_URI", "HEIMDALL_MODEL_NAME")) | {"COLUMNS": "400"}
+        env |= {
+            "MLFLOW_TRACKING_URI": tracking_uri,
+            "MLFLOW_MODEL_NAME": name,
+            "HEIMDALL_AMQP_URL": f"amqp://{nobody}/",
+        }
+        return CliRunner().invoke(app, ["model", *words], env=env | variables)
+
+    ran = heimdall("register", str(model), "--no-check")
+    assert f"the model {name} in the registry {tracking_uri}" in ran.stdout, ran.output
+    heimdall("register", str(model), "--no-check", HEIMDALL_MODEL_NAME=f"{name}-own")
+    assert not Registry(tracking_uri, f"{name}-own").is_empty()
+    assert heimdall("init", str(model), MLFLOW_TRACKING_URI="databricks").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("uri", "shown"),
+    [
+        ("postgresql://me:p/w@db:5432/mlflow?password=x", "postgresql://db:5432/mlflow"),
+        ("https://me:pw@mlflow.test/base", "https://mlflow.test/base"),
+        ("sqlite:////home/me@lab/mlflow.db", "sqlite:////home/me@lab/mlflow.db"),
+    ],
+)
+def test_registry_is_named_without_its_password(uri, shown):
+    """Commands that write print it."""
+    assert shown_uri(uri) == shown
 
 
 @pytest.mark.parametrize("location", ["weights.onnx", "a#b.bin"])

@@ -14,8 +14,9 @@ from pydantic import ValidationError
 from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.contract.inputs import ColumnName
 from heimdall.inference.model.graph import Tensor
-from heimdall_apps.cli.commands.model.init.draft import draft
+from heimdall_apps.cli.commands.model.init.draft import draft, draft_contract
 from heimdall_apps.cli.commands.model.init.known_values import is_draft
+from heimdall_apps.cli.commands.model.init.stated import Preset, Stated
 from heimdall_apps.cli.commands.model.inputs import Candidate
 from heimdall_apps.cli.console.finding import State
 from tests.support.checked_models import examined
@@ -88,6 +89,20 @@ def test_draft_from_an_example_asks_only_for_training_specific_values(tmp_path, 
     assert set(found.missing) == missing
     assert {"sample_rate", "area"} <= set(found.unsure)
     assert found.document["receivers"]["set"]["max"] == (3 if name == "localization_net" else 10)
+
+
+def test_preset_derives_the_columns_that_repeat_other_values(tmp_path):
+    """This network scales the receivers' positions as it does its target."""
+    onnx.save(UPSTREAM["triangulation_model"]().graph, tmp_path / "model.onnx")
+    values = {"position/offset": [10, 20], "position/scale": [300, 400], "measurement/signal_above_db": 9}
+    stated = Stated(Preset.TRIANGULATION_MODEL, values=values)
+    _, found = draft_contract(Candidate("it", tmp_path / "model.onnx", None), None, stated)
+    assert found.missing == {}
+    assert found.document["inputs"]["receiver_features"]["columns"][3:] == [
+        {"name": "north_m", "offset": 10, "scale": 300},
+        {"name": "east_m", "offset": 20, "scale": 400},
+        {"name": "signal_present", "threshold_db": 9},
+    ]
 
 
 def test_example_contract_is_matched_to_renamed_tensors(tmp_path):

@@ -1,6 +1,6 @@
 """Apply `--preset`, `--recording` and `--set` to a draft contract, and derive the values that they imply."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -123,10 +123,8 @@ def apply_stated(document: Document, questions: Questions, stated: Stated) -> No
         answer(place, value)
     _choose_receivers(document, questions, stated)
     _choose_uncertainty(document, questions, stated)
-    if stated.network is Preset.TRIANGULATION_MODEL:
-        for place in (place for place, feature in features.items() if feature == "receiver_features"):
-            if columns := _repeating_columns(document, value_at(document, f"{place}/columns")):
-                answer(f"{place}/columns", columns)
+    for place, columns in _repeating_columns(document, features, stated.network):
+        answer(place, columns)
     for place, value in _implied(document, features, stated.preset):
         if place in questions and value is not None:
             answer(place, value)
@@ -160,21 +158,24 @@ def _choose_uncertainty(document: Document, questions: Questions, stated: Stated
             questions["uncertainty/sigma_m"] = CONSTANT_SIGMA
 
 
-def _repeating_columns(document: Document, columns: Sequence[Document] | None) -> list[Document] | None:
-    """Fill in the columns of a network that scales the receivers' positions as it does its target.
-
-    Return None while a value is still unknown.
-    """
+def _repeating_columns(
+    document: Document, features: Mapping[str, str], network: Preset | None
+) -> Iterator[tuple[str, list[Document]]]:
+    """Yield the columns of the network that scales the receivers' positions as it does its target, once known."""
+    if network is not Preset.TRIANGULATION_MODEL:
+        return
     known = partial(value_at, document)
     repeated = {
         f"{known(f'position/axes/{axis}')}_m": {key: known(f"position/{key}/{axis}") for key in ("offset", "scale")}
         for axis in range(2)
     } | {"signal_present": {"threshold_db": known("measurement/signal_above_db")}}
-    filled = [
-        {key: repeated.get(column["name"], {}).get(key) if value is None else value for key, value in column.items()}
-        for column in columns or ()
-    ]
-    return None if any(None in column.values() for column in filled) else filled
+    for place in (f"{place}/columns" for place, feature in features.items() if feature == "receiver_features"):
+        filled = [
+            column | {key: value for key, value in repeated.get(column["name"], {}).items() if column.get(key) is None}
+            for column in known(place) or ()
+        ]
+        if filled and not any(None in column.values() for column in filled):
+            yield place, filled
 
 
 def _of_preset(document: Document, mels: list[str], preset: Preset) -> Iterator[tuple[str, Any]]:

@@ -408,7 +408,7 @@ async def test_contract_that_was_logged_into_the_run_is_used(team, worker, tmp_p
 async def test_validated_version_keeps_its_embedded_contract_if_its_run_has_another(team, worker, tmp_path):
     """Earlier releases did not look into the run."""
     run_id, version = log_apart(team, tmp_path, onnx.load(tmp_path / "first.onnx"))
-    team.point("production", version)
+    team.stage(version, "Production")
     await worker.swapper.sync()
     team.client.log_dict(run_id, contract(min_samples=600), "model/contract.json")
     later = Worker(team)

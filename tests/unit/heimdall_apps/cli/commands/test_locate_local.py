@@ -210,7 +210,7 @@ def test_in_order_locates_three_files_whose_names_match_no_receiver():
     """Without the option, the error suggests it."""
     truth, given = numbered_receivers("cab")
     refused = heimdall(f"locate --local {given}")
-    assert (refused.exit_code, "give --in-order" in refused.stderr) == (2, True)
+    assert (refused.exit_code, "say so with --in-order" in refused.stderr) == (2, True)
     assert error_m(json.loads(heimdall(f"locate --local --json --in-order {given}").stdout), *truth) < 200
 
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from uuid import uuid4
 
+import numpy as np
 import onnx
 import pytest
 from click.testing import Result
@@ -429,8 +430,9 @@ def test_registry_is_named_without_its_password(uri, shown):
 @pytest.mark.parametrize("location", ["weights.onnx", "a#b.bin"])
 def test_register_refuses_weights_that_could_not_be_read_back(run, model, tmp_path, location):
     """No version is made that every worker would refuse."""
-    graph = tmp_path / "apart.onnx"
-    onnx.save_model(onnx.load(model), graph, save_as_external_data=True, location=location, size_threshold=0)
+    graph, larger = tmp_path / "apart.onnx", onnx.load(model)
+    larger.graph.initializer.append(onnx.numpy_helper.from_array(np.ones(100_000, np.float32), "too large to embed"))
+    onnx.save_model(larger, graph, save_as_external_data=True, location=location, size_threshold=0)
     ran = run("register", graph, "--no-check")
     assert (ran.exit_code != 0, "export it again" in " ".join(ran.stderr.split())) == (True, True), ran.output
 

@@ -66,11 +66,13 @@ class Stated:
     Attributes:
         recording: a recording representative of the training data.
         values: contract values keyed by JSON path. The path of an input's field may omit `inputs/NAME/`.
+        network: the preset of a network, once its template has been taken as the draft's start.
     """
 
     preset: Preset | None = None
     recording: JobDataset | None = None
     values: Mapping[str, Any] = field(default_factory=dict)
+    network: Preset | None = None
 
 
 def parse_value(text: str) -> tuple[str, Any]:
@@ -121,6 +123,8 @@ def apply_stated(document: Document, questions: Questions, stated: Stated) -> No
         answer(place, value)
     _choose_receivers(document, questions, stated)
     _choose_uncertainty(document, questions, stated)
+    for place, columns in _repeating_columns(document, features, stated.network):
+        answer(place, columns)
     for place, value in _implied(document, features, stated.preset):
         if place in questions and value is not None:
             answer(place, value)
@@ -152,6 +156,26 @@ def _choose_uncertainty(document: Document, questions: Questions, stated: Stated
         questions.pop("uncertainty/kind", None)
         if section.setdefault("sigma_m", None) is None:
             questions["uncertainty/sigma_m"] = CONSTANT_SIGMA
+
+
+def _repeating_columns(
+    document: Document, features: Mapping[str, str], network: Preset | None
+) -> Iterator[tuple[str, list[Document]]]:
+    """Yield the columns of the network that scales the receivers' positions as it does its target, once known."""
+    if network is not Preset.TRIANGULATION_MODEL:
+        return
+    known = partial(value_at, document)
+    repeated = {
+        f"{known(f'position/axes/{axis}')}_m": {key: known(f"position/{key}/{axis}") for key in ("offset", "scale")}
+        for axis in range(2)
+    } | {"signal_present": {"threshold_db": known("measurement/signal_above_db")}}
+    for place in (f"{place}/columns" for place, feature in features.items() if feature == "receiver_features"):
+        filled = [
+            column | {key: value for key, value in repeated.get(column["name"], {}).items() if column.get(key) is None}
+            for column in known(place) or ()
+        ]
+        if filled and not any(None in column.values() for column in filled):
+            yield place, filled
 
 
 def _of_preset(document: Document, mels: list[str], preset: Preset) -> Iterator[tuple[str, Any]]:

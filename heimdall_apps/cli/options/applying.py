@@ -46,6 +46,7 @@ RULES: Final = (
     ),
     Rule("locate", "--window-ms", "choose one", not_with="--all"),
     Rule("locate publish", "--truth", "a ground truth is the position of a single transmitter", not_with="--all"),
+    Rule("locate", "--labels", "it selects among stored task folders", not_with="--arrivals --watch"),
     Rule("locate", "--job-id", "a job id names a single job", not_with="--watch"),
     Rule(
         "locate",
@@ -107,12 +108,15 @@ RULES: Final = (
         not_with="--local --model",
     ),
     Rule(
-        "evaluate",
+        "locate evaluate",
         "--contract",
         "the jobs then go to workers, which use their own model's contract",
         needs="--model --local",
     ),
-    Rule("evaluate", "--tracking-uri", "it applies only to a model in MLflow", needs="--model", is_harmless=True),
+    Rule("locate evaluate", "--contract-from", "it applies only to a version in MLflow", needs="--model"),
+    Rule(
+        "locate evaluate", "--tracking-uri", "it applies only to a model in MLflow", needs="--model", is_harmless=True
+    ),
     Rule(
         "locate",
         "--truth",

@@ -10,7 +10,7 @@ from heimdall.client.local import load_here
 from heimdall.client.steps.locate import Backend, Here, Workers
 from heimdall.errors import CaptureError, ModelRejected
 from heimdall.inference.model.addresses import ADDRESS_HELP, CONTRACT_HELP, MLFLOW_SCHEMES, names_builtin
-from heimdall_apps.cli.options.parameters import option
+from heimdall_apps.cli.options.parameters import URI_VARIABLES, option
 from heimdall_apps.cli.options.workers import WorkerOptions
 from heimdall_apps.shadowing import why_worker_is_hidden
 
@@ -39,7 +39,7 @@ class ModelOptions(WorkerOptions):
         option(
             "--tracking-uri URI",
             "URL of MLflow, if --model names a model stored there.",
-            envvar="HEIMDALL_MLFLOW_TRACKING_URI",
+            envvar=URI_VARIABLES,
         ),
     ] = None
 

@@ -20,10 +20,10 @@ import typer
 from heimdall.client.local import Locator
 from heimdall.errors import HeimdallError
 from heimdall.inference.builtin import BUILTIN
-from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, NAME_VARIABLES, check_name, check_tracking_uri
+from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, check_name, check_tracking_uri
 from heimdall_apps.cli.console.exits import ExitCode, command_app, error_exit
 from heimdall_apps.cli.console.messages import stderr
-from heimdall_apps.cli.options.parameters import option
+from heimdall_apps.cli.options.parameters import NAME_VARIABLES, option
 from heimdall_apps.stack import up_state
 from heimdall_apps.stack.errors import AlreadyRunning, ForeignFolder, LocalStackError
 from heimdall_apps.stack.foreign_registry import ForeignRegistry

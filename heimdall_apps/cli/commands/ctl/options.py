@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 import typer
 
-from heimdall_apps.cli.options.parameters import DEFAULT_URL, Url, option, panel
+from heimdall_apps.cli.options.parameters import DEFAULT_URL, NAME_VARIABLES, URI_VARIABLES, Url, option, panel
 from worker.rollout import plan
 
 DEFAULT_TRACKING_URI: Final = "http://127.0.0.1:5000"
@@ -17,9 +17,6 @@ DEFAULT_NAME: Final = plan.DEFAULT_NAME
 DEFAULT_TIMEOUT_S: Final = 60.0
 """Default time to wait for the workers. It exceeds the model validation limit, HEIMDALL_PROOF_TIMEOUT_S."""
 
-URI_VARIABLES: Final = ["HEIMDALL_MLFLOW_TRACKING_URI", "MLFLOW_TRACKING_URI"]
-NAME_VARIABLES: Final = ["HEIMDALL_MODEL_NAME", "MLFLOW_MODEL_NAME"]
-"""As for a worker, the first that is set counts. A running `heimdall up` provides the first if the user has not."""
 _LOGIN_OR_QUERY: Final = re.compile(r"(?<=://)(?!/).*@|\?.*")
 
 _registry: Final = panel("Registry")

@@ -1,7 +1,7 @@
 """Options shared by the commands."""
 
 from collections.abc import Callable
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 import typer
 

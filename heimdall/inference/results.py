@@ -17,7 +17,7 @@ from heimdall.inference.fields.json_fields import (
     mark_geojson,
 )
 from heimdall.inference.fields.local_positions import add_local_positions
-from heimdall.inference.fields.receivers import receiver_json
+from heimdall.inference.fields.receivers import receiver_id, receiver_json
 from heimdall.inference.fixes import JobIdentity, JobSpec, LocatedItem
 from heimdall.inference.parsing.records import record
 from heimdall.numerics.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
@@ -217,4 +217,4 @@ def _receivers(named: tuple[Receiver, ...], channels: tuple[int, ...]) -> list[J
     """Return the `receivers_used` entries for the given channels. Unnamed receivers get their channel number."""
     if named:
         return [receiver_json(named[channel]) for channel in channels]
-    return [{"id": f"channel {channel}", "geolocation": None} for channel in channels]
+    return [{"id": receiver_id(named, channel), "geolocation": None} for channel in channels]

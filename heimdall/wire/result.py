@@ -98,6 +98,22 @@ class IgnoredReceiver(WireModel):
     reason: str = Field(description="Why the receiver was not used, in words.")
 
 
+class ReceiverLevel(WireModel):
+    """The level and the SNR of one receiver's recording, as the model's features have measured them."""
+
+    id: str = Field(description="The receiver's id; `channel 0` and so on if the job names no receivers.")
+    level_dbfs: Finite = Field(description="Mean power, in decibels relative to a tone at full scale.")
+    level_dbm: Finite | None = Field(
+        None, description="The same power at the antenna, in dBm; null unless the model uses `full_scale_dbm`."
+    )
+    snr_db: Finite = Field(
+        description=(
+            "Mean power over the spectrum's noise floor, in decibels. Noise alone gives more than 0 dB, by an amount "
+            "that depends on the model's features."
+        )
+    )
+
+
 class Timings(WireModel):
     """Durations of the stages, milliseconds."""
 
@@ -242,6 +258,13 @@ class Fix(WireModel):
     )
     receivers_ignored: list[IgnoredReceiver] = Field(
         description="The receivers that were left out, each with the reason."
+    )
+    receiver_levels: list[ReceiverLevel] = Field(
+        [],
+        description=(
+            "Each receiver's level and SNR, in the job's order, if the model's features or its out-of-distribution "
+            "check measure them."
+        ),
     )
     flags: list[Annotated[str, Field(examples=list(get_args(Flag)))]] = Field(
         description="Quality flags, such as `poor_geometry`. Be prepared for unknown flags."

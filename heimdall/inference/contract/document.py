@@ -16,6 +16,7 @@ from heimdall.inference.contract.inputs import (
     IQ_COLUMNS,
     PATH_COLUMNS,
     RELATIVE_COLUMNS,
+    SIGNAL_COLUMNS,
     WITHIN_COLUMNS,
     Document,
     Input,
@@ -418,6 +419,11 @@ class ModelContract(Document):
         """Whether a model input or the origin of relative positions depends on which receivers detect a signal."""
         masks = (bound for bound in self.inputs.values() if isinstance(bound, ReceiverMaskInput))
         return self.position.origin == "signal_centroid" or any(mask.of == "signals" for mask in masks)
+
+    @property
+    def measures_signals(self) -> bool:
+        """Whether the features need each receiver's power and SNR, as the section `measurement` defines them."""
+        return self.needs_signals or bool(SIGNAL_COLUMNS & self.column_names)
 
     @property
     def column_names(self) -> set[str]:

@@ -167,9 +167,9 @@ PATH_COLUMNS: Final = frozenset(get_args(_PathColumn))
 """Names of the feature columns that describe the propagation path."""
 WITHIN_COLUMNS: Final = frozenset(get_args(_WithinColumn))
 """Names of the feature columns that describe the circle in which the transmitter is expected."""
-IQ_COLUMNS: Final = frozenset(
-    {"snr_db", "psd_dbm_hz", "freq_offset_hz", "rssi_dbm", "signal_present", "arrival_coherence", "arrival_offset_hz"}
-)
+SIGNAL_COLUMNS: Final = frozenset({"snr_db", "psd_dbm_hz", "freq_offset_hz", "rssi_dbm", "signal_present"})
+"""Names of the feature columns that are measured in each receiver's own samples."""
+IQ_COLUMNS: Final = SIGNAL_COLUMNS | {"arrival_coherence", "arrival_offset_hz"}
 """Names of the feature columns that can only be computed from IQ, not from times of arrival."""
 
 

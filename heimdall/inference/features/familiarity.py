@@ -7,7 +7,7 @@ from numpy.typing import NDArray
 
 from heimdall.inference.contract.checks import Check, Statistics
 from heimdall.inference.features.measurements import Unfamiliarity
-from heimdall.numerics.signal.signal_statistics import CURRENT, STATISTICS, over_receivers, signal_figures
+from heimdall.numerics.signal.signal_statistics import CURRENT, STATISTICS, over_receivers
 
 SHRINKAGE: Final = 0.02
 """Shrinkage of the covariance matrix that the out-of-distribution check uses.
@@ -41,9 +41,8 @@ class Familiarity:
         off = values[self._chosen] - self._mean
         return float(off @ self._precision @ off)
 
-    def of_samples(self, samples: NDArray[np.complex64], check: Check) -> Unfamiliarity:
-        """Score one item. If it fails the check, look for a receiver that stands out."""
-        figures = signal_figures(samples)
+    def of_figures(self, figures: Floats, check: Check) -> Unfamiliarity:
+        """Score one item by its `signal_figures`. If it fails the check, look for a receiver that stands out."""
         score = self(over_receivers(figures))
         outlier = self.outlier(figures) if check.raised(score) else None
         return Unfamiliarity(score, *outlier) if outlier else Unfamiliarity(score)

@@ -28,6 +28,7 @@ _SIGNAL: Final = "heimdall.signal"
 _SIGNAL_FIGURES: Final = 10
 _SOURCES: Final = ("found", "stated", "contract")
 _FAMILIARITY: Final = "heimdall.familiarity"
+_LEVELS: Final = "heimdall.levels"
 
 
 class MeasuredSignal(NamedTuple):
@@ -60,6 +61,14 @@ class Unfamiliarity(NamedTuple):
     score: float
     outlier: int | None = None
     without_outlier: float = math.nan
+
+
+class ChannelLevel(NamedTuple):
+    """The mean power of one of the job's channels, in the unit of the contract's `level`, and its SNR."""
+
+    channel: int
+    level_db: float
+    snr_db: float
 
 
 class Measurements(NamedTuple):
@@ -116,6 +125,8 @@ def packed_shapes(contract: ModelContract) -> dict[str, tuple[int, ...]]:
         shapes[_SIGNAL] = (_SIGNAL_FIGURES,)
     if any(check.statistics for check in contract.checks):
         shapes[_FAMILIARITY] = (len(Unfamiliarity._fields),)
+    if contract.measures_signals or _FAMILIARITY in shapes:
+        shapes[_LEVELS] = contract.capacity, len(ChannelLevel._fields)
     return shapes
 
 
@@ -166,6 +177,26 @@ def unfamiliarity_in(row: Packed) -> Unfamiliarity | None:
         return None
     score, outlier, without_outlier = row[_FAMILIARITY].tolist()
     return Unfamiliarity(score, None if math.isnan(outlier) else int(outlier), without_outlier)
+
+
+def pack_levels(
+    tensors: Packed, item: int, channels: NDArray[np.intp], level_db: NDArray[np.float64], snr_db: NDArray[np.float64]
+) -> None:
+    """Write the level and the SNR of the channels that the model is given."""
+    tensors[_LEVELS][item, : len(channels)] = np.transpose([channels, level_db, snr_db])
+
+
+def pack_left_out_level(tensors: Packed, item: int, level: ChannelLevel) -> None:
+    """Write the level of one channel that was measured and then left out. That has freed the last entry."""
+    tensors[_LEVELS][item, -1] = level
+
+
+def levels_in(row: Packed) -> list[ChannelLevel]:
+    """Read an item's levels, in the order of its channels. There are none if the model's features measure none."""
+    if _LEVELS not in row:
+        return []
+    entries = row[_LEVELS].tolist()
+    return sorted(ChannelLevel(int(channel), *figures) for channel, *figures in entries if not math.isnan(channel))
 
 
 def _signal(figures: list[float]) -> MeasuredSignal | None:

@@ -83,31 +83,33 @@ class ReceiverColumns:
         }
         return GroupArrivals(columns, measured)
 
-    def compute(self, name: str, group: ItemGroup, timed: Columns) -> NDArray[np.float64]:
+    def compute(self, name: str, group: ItemGroup, measured: Columns) -> NDArray[np.float64]:
         """Compute an input's columns for the items of a group, (B, R, columns).
 
         Args:
             group: the captures with their rows.
-            timed: the columns from `arrivals`, if the contract needs them.
+            measured: the columns from `arrivals` and `signals`, as far as the contract needs them.
         """
-        scaling = self._inputs[name]
-        values = timed | self._metadata_columns(group)
-        if not scaling.names <= values.keys():
-            values |= self._signal_columns(group)
-        return scaling(values, (len(group.items), len(group.rows)))
+        return self._inputs[name](measured | self._metadata_columns(group), (len(group.items), len(group.rows)))
 
-    def _signal_columns(self, group: ItemGroup) -> Columns:
+    def signals(self, group: ItemGroup) -> Columns:
+        """Return the columns (batch, receiver) that are measured in each receiver's own samples.
+
+        Beside the contract's columns, `level_db` is the mean power in the unit of the contract's `level`.
+        """
         measured = [
             item.measured or self._features(samples, self._rate(item.capture))
             for item, samples in zip(group.items, group.samples, strict=True)
         ]
         # The formulas expect watts, but with the level dBm the samples are in milliwatts.
         too_much_db = _DB_PER_KILO if self._contract.level == "dbm" else 0.0
+        power_dbm = np.array([features.power_dbm for features in measured])
         return {
             "snr_db": np.array([features.snr_db for features in measured]),
             "psd_dbm_hz": np.array([features.psd_dbm_hz for features in measured]) - too_much_db,
             "freq_offset_hz": np.array([features.freq_offset_hz for features in measured]),
-            "rssi_dbm": np.array([features.power_dbm for features in measured]) - too_much_db,
+            "rssi_dbm": power_dbm - too_much_db,
+            "level_db": power_dbm - _DB_PER_KILO,
         }
 
     def _metadata_columns(self, group: ItemGroup) -> Columns:
@@ -166,7 +168,6 @@ class _Scaling:
     """Stacks the columns of an input, with offset, scale and clip applied."""
 
     def __init__(self, columns: Sequence[Column]) -> None:
-        self.names = {column.name for column in columns}
         self._columns = columns
         self._offset = np.array([column.offset for column in columns])
         self._scale = np.array([column.scale for column in columns])

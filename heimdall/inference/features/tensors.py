@@ -23,11 +23,15 @@ from heimdall.inference.contract.inputs import (
     ReceiverMaskInput,
     ReceiverPositionsInput,
 )
+from heimdall.inference.features.arrival_columns import Columns
 from heimdall.inference.features.familiarity import Familiarity, is_far_outside
 from heimdall.inference.features.lengths import length_warnings
 from heimdall.inference.features.measurements import (
+    levels_in,
     pack_arrivals,
     pack_heard,
+    pack_left_out_level,
+    pack_levels,
     pack_signal,
     pack_unfamiliarity,
     packed_shapes,
@@ -46,6 +50,7 @@ from heimdall.inference.features.receiver_rows import (
 from heimdall.inference.parsing.recording import IqCapture
 from heimdall.numerics.signal.crop_pad import crop_or_pad
 from heimdall.numerics.signal.receiver_features import ReceiverFeatures, mean_power
+from heimdall.numerics.signal.signal_statistics import FIGURES, signal_figures
 from heimdall.numerics.signal.spectrogram.log_mel import LogMel
 
 Tensors = dict[str, NDArray[Any]]
@@ -58,6 +63,7 @@ Increment it whenever the same contract and input start to give different featur
 
 _CANONICAL: Final = ("batch", "receiver", "mel", "frame", "iq", "sample", "column")
 _IQ_COMPONENTS: Final = 2
+_LEVEL_AND_SNR: Final = [FIGURES.index("level_db"), FIGURES.index("snr_db")]
 _ALL_ZERO: Final = "all samples are zero, or constant: check the receivers, and the program that fills the job"
 _OUTLIER: Final = "its signal is far outside the training data, while the others' are not: check its gain and antenna"
 
@@ -74,6 +80,7 @@ class FeaturePlan:
         self.uses_arrivals = contract.needs_arrivals
         self.uses_path = contract.needs_path
         self.uses_within = contract.needs_within
+        self._measures_signals = contract.measures_signals
         self.assigner = RowAssigner(contract)
         """Assigns a job's receivers to rows of the input tensors."""
         self._measured_shapes = packed_shapes(contract)
@@ -131,20 +138,24 @@ class FeaturePlan:
     def without_outlier(self, tensors: Tensors, index: int, item: AssignedCapture) -> AssignedCapture | None:
         """Return the item without the one receiver that puts it far outside the training data, if it can spare that.
 
-        The item's row of the tensors is then emptied, and must be filled again.
+        The item's row of the tensors is then emptied, and must be filled again. Only that receiver's level stays, since
+        it may show what is wrong.
         """
         if self.familiar is None or self.uses_arrivals:
             return None
-        found = unfamiliarity_in({name: tensors[name][index] for name in self._measured_shapes})
+        measured = {name: tensors[name][index] for name in self._measured_shapes}
+        found = unfamiliarity_in(measured)
         if found is None or found.outlier is None or not is_far_outside(self.familiar, found.score):
             return None
         channels, receivers = item.rows.occupied[1].tolist(), item.capture.receivers
         can_spare = receivers and len(channels) > self._contract.receivers.min_present
         if not can_spare or is_far_outside(self.familiar, found.without_outlier):
             return None
+        reasons, outlier = dict(item.rows.ignored), channels[found.outlier]
+        its_level = next(level for level in levels_in(measured) if level.channel == outlier)
         for name, empty in self.allocate(1, item.capture.samples.shape[1]).items():
             tensors[name][index] = empty[0]
-        reasons, outlier = dict(item.rows.ignored), channels[found.outlier]
+        pack_left_out_level(tensors, index, its_level)
         left_out = {at: reasons[each.id] for at, each in enumerate(receivers) if at not in channels}
         return self._item(item.capture, left_out | {outlier: _OUTLIER}, (outlier,))
 
@@ -193,18 +204,22 @@ class FeaturePlan:
         """
         group = ItemGroup.of(items, self._contract.level)
         timed = self._columns.arrivals(group) if self.uses_arrivals else None
+        signals = self._columns.signals(group) if self._measures_signals else {}
+        columns = timed.columns | signals if timed else signals
         for name, bound in self._contract.inputs.items():
             target = tensors[name][first : first + len(items)]
-            self._write(name, target, group, timed)
+            self._write(name, target, group, columns)
             if isinstance(bound, LogMelInput) and bound.receiver_padding == "repeat":
                 _repeat(target, group.rows)
             if target.dtype.kind == "f" and not np.isfinite(target).all():
                 raise NonFiniteIq(f"the features of input {name} overflow: samples lie far beyond full scale (±1)")
-        if self._measured_shapes:
-            self._measure(tensors, first, group, timed)
+        if self._contract.checks or timed:
+            self._measure_detection(tensors, first, group, timed)
+        if self._familiarity or signals:
+            self._measure_signals(tensors, first, group, signals)
 
-    def _measure(self, tensors: Tensors, first: int, group: ItemGroup, timed: GroupArrivals | None) -> None:
-        """Write the measurements of a group of items, from the batch index `first`."""
+    def _measure_detection(self, tensors: Tensors, first: int, group: ItemGroup, timed: GroupArrivals | None) -> None:
+        """Write which receivers detect the signal, and when, for a group of items from the batch index `first`."""
         filled = slice(first, first + len(group.items))
         if timed is None:
             pack_heard(tensors, filled, group.rows, heard=True)
@@ -212,11 +227,23 @@ class FeaturePlan:
             pack_arrivals(tensors, filled, group.rows, timed.columns)
             for index, found in enumerate(timed.measured, first):
                 pack_signal(tensors, index, group.rows, found)
-        for index, (item, samples) in enumerate(zip(group.items, group.samples, strict=True), first):
+        for index, item in enumerate(group.items, first):
             if item.rows.silent:
                 pack_heard(tensors, index, group.silent_rows(item), heard=False)
+
+    def _measure_signals(self, tensors: Tensors, first: int, group: ItemGroup, signals: Columns) -> None:
+        """Write each item's distance from the training data, and its levels, as far as the contract computes them.
+
+        The levels of the feature columns are preferred to those of the check, because they are what the model sees.
+        """
+        for at, samples in enumerate(group.samples):
             if self.familiar and self._familiarity:
-                pack_unfamiliarity(tensors, index, self._familiarity.of_samples(samples, self.familiar))
+                figures = signal_figures(samples)
+                pack_unfamiliarity(tensors, first + at, self._familiarity.of_figures(figures, self.familiar))
+                if not signals:
+                    pack_levels(tensors, first + at, group.channels, *figures[:, _LEVEL_AND_SNR].T)
+            if signals:
+                pack_levels(tensors, first + at, group.channels, signals["level_db"][at], signals["snr_db"][at])
 
     def feed(self, tensors: Tensors) -> Tensors:
         """Return the graph's inputs in the graph's axis order."""
@@ -232,7 +259,7 @@ class FeaturePlan:
             return tensor
         return np.ascontiguousarray(tensor.transpose(ordered))
 
-    def _write(self, name: str, target: NDArray[Any], group: ItemGroup, timed: GroupArrivals | None) -> None:
+    def _write(self, name: str, target: NDArray[Any], group: ItemGroup, columns: Columns) -> None:
         """Compute the named input for a group of items, and write it to `target` (batch, receiver, …)."""
         rows = group.rows
         match self._contract.inputs[name]:
@@ -251,7 +278,7 @@ class FeaturePlan:
             case ReceiverIdsInput() as bound:
                 target[:, rows] = [_identities(bound, item, rows, group.channels) for item in group.items]
             case ReceiverFeaturesInput() | ReceiverPositionsInput():
-                target[:, rows] = self._columns.compute(name, group, timed.columns if timed else {})
+                target[:, rows] = self._columns.compute(name, group, columns)
             case unknown:
                 assert_never(unknown)
 

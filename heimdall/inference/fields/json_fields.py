@@ -34,6 +34,7 @@ class FixMembers(TypedDict, total=False):
     geojson: Json
     receivers_used: list[Json]
     receivers_ignored: list[dict[str, str]]
+    receiver_levels: list[Json]
     flags: Sequence[str]
     warnings: Sequence[WarningMembers]
     quality: Json | None

@@ -4,10 +4,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from heimdall.errors.jobs import ReceiverMismatch
-from heimdall.inference.features.measurements import Measurements
+from heimdall.inference.features.measurements import Measurements, levels_in
 from heimdall.inference.features.receiver_rows import ReceiverRows
 from heimdall.inference.fields.ellipses import second_members
 from heimdall.inference.fields.json_fields import FixMembers
+from heimdall.inference.fields.levels import level_members
 from heimdall.inference.fields.local_positions import SECOND_POSITION
 from heimdall.inference.model.model import Model
 from heimdall.inference.model.outputs import Estimate
@@ -78,6 +79,8 @@ def assess(  # noqa: PLR0913, PLR0917
         found.members["within"] = circle.member()
     elif job.within:
         found.warnings[WarningCode.WITHIN_IGNORED] = UNUSED
+    if levels := levels_in(row):
+        found.members["receiver_levels"] = level_members(levels, job.receivers, model.contract.level)
     if measured := Measurements.unpack(row, rows.occupied[0]):
         evidence = Evidence(model, job, rows, row, measured)
         if model.plan.uses_arrivals:

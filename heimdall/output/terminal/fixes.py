@@ -1,8 +1,9 @@
 """Format fixes for the terminal, either in full or as one line each."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
+from rich.cells import cell_len, set_cell_size
 from rich.console import Group, RenderableType
 from rich.text import Text
 
@@ -22,7 +23,7 @@ from heimdall.output.wording import (
     format_position,
     format_quality,
 )
-from heimdall.wire.result import LocalizationResult
+from heimdall.wire.result import LocalizationResult, ReceiverLevel
 from heimdall.wire.text import printable
 
 _LABEL_WIDTH: Final = 14
@@ -73,6 +74,16 @@ def _answer(found: Found) -> Text:
     return Text.assemble((format_position(found.fix), "bold green"), within)
 
 
+def _level_rows(levels: Sequence[ReceiverLevel]) -> Iterator[tuple[str, str]]:
+    """Yield one row for each receiver, with the figures below each other."""
+    names = [printable(level.id) for level in levels]
+    width = max(map(cell_len, names), default=0)
+    for index, (name, level) in enumerate(zip(names, levels, strict=True)):
+        at_antenna = "" if level.level_dbm is None else f"  {level.level_dbm:z6.1f} dBm"
+        figures = f"{level.level_dbfs:z6.1f} dBFS{at_antenna}  SNR {level.snr_db:z5.1f} dB"
+        yield "" if index else "levels", f"{set_cell_size(name, width)}  {figures}"
+
+
 def _facts(found: Found, *, verbose: bool) -> Iterator[tuple[str, str | None]]:
     fix = found.fix
     yield "transmitter", fix.caption()
@@ -81,6 +92,8 @@ def _facts(found: Found, *, verbose: bool) -> Iterator[tuple[str, str | None]]:
     yield from ellipse_rows(fix)
     yield "track", format_track(fix, found.track) if found.track else None
     yield from details(fix, found.start_s)
+    if verbose:
+        yield from _level_rows(fix.receiver_levels)
     if pooled := getattr(fix, "pooled", None):
         yield "pooled", f"{pooled} transmission(s)"
     yield "input", found.name

@@ -107,5 +107,6 @@ def validate(model: Model, max_batch_size: int, *, require_golden: bool = True) 
 
 def version_of(record: VersionRecord, digest: str, model: Model, contract: bytes) -> ModelVersion:
     """Return a loaded and validated model as a version that can serve."""
-    scope = hashlib.sha256(b"\0".join((b"%d" % FEATURES_VERSION, digest.encode(), contract))).digest()
+    measures = " ".join(model.plan.measures).encode()  # They are cached too, and another release may keep fewer.
+    scope = hashlib.sha256(b"\0".join((b"%d" % FEATURES_VERSION, measures, digest.encode(), contract))).digest()
     return ModelVersion(record=record, digest=digest, model=model, cache_scope=scope, loaded_ns=time.time_ns())

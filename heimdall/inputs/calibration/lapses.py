@@ -2,18 +2,14 @@
 
 import logging
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
-
-import numpy as np
 
 from heimdall.errors import CaptureError
-from heimdall.inputs.job.capture import Capture, CaptureSamples, middle_ns
-from heimdall.inputs.job.iq import sample_bytes
+from heimdall.inputs.job.capture import Capture, middle_ns
+from heimdall.inputs.job.channels import with_channels
 from heimdall.inputs.job.omissions import InputReport
 from heimdall.inputs.receivers.clock import Clock
 from heimdall.inputs.receivers.listed import clock_of
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
-from heimdall.numerics.signal.streamed import StreamedSamples
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import IgnoredReceiver
@@ -46,8 +42,7 @@ def valid_channels(capture: Capture) -> tuple[Capture, Lapsed]:
     rows, lapsed = _sorted_out((receiver, clock_of(receiver), time_ns) for receiver in capture.receivers)
     if not lapsed:
         return capture, ()
-    receivers = [capture.receivers[row] for row in rows]
-    return replace(capture, samples=_channels(capture, rows), receivers=receivers, channels=None), lapsed
+    return with_channels(capture, rows), lapsed
 
 
 def calibrated_arrivals(job: Arrivals, clocks: Mapping[str, Clock]) -> tuple[Arrivals, Lapsed]:
@@ -71,12 +66,3 @@ def _sorted_out(readings: Iterable[tuple[Receiver, Clock | None, float]]) -> tup
         else:
             rows.append(row)
     return rows, tuple(lapsed) if len(rows) >= FEWEST_RECEIVERS else ()
-
-
-def _channels(capture: Capture, rows: list[int]) -> CaptureSamples:
-    if isinstance(capture.samples, StreamedSamples):
-        return capture.samples.rows(rows)
-    if isinstance(capture.samples, bytes):
-        shape = capture.length, capture.num_channels, sample_bytes(capture.datatype)
-        return np.frombuffer(capture.samples, np.uint8).reshape(shape)[:, rows].tobytes()
-    return capture.samples[rows]

@@ -40,6 +40,7 @@ from heimdall.inputs.watching.scenes import WAIT_S
 from heimdall.wire.problems import ErrorCode
 from heimdall_apps.cli.commands.backend import BackendOptions
 from heimdall_apps.cli.console.exits import ExitCode, command_app, reporting_errors
+from heimdall_apps.cli.console.influence import print_influence
 from heimdall_apps.cli.console.messages import progress_bar, showing_log, stderr
 from heimdall_apps.cli.console.report import Report
 from heimdall_apps.cli.options import parameters as p
@@ -370,6 +371,7 @@ class _Run:
         is_table: bool,
     ) -> Report:
         done = 0
+        outcomes: list[CompletedTransmission] = []
         with (
             self._report(count, is_table=is_table) as report,
             progress_bar(self.messages, "locating", count or 0) as advance,
@@ -383,6 +385,8 @@ class _Run:
                 outcomes = locate_batch(backend, ready, self.options, partial(show_progress, done, len(batch)), review)
                 report.add(outcomes)
                 done += len(batch)
+        if self.output.verbose and count == len(outcomes) == 1:
+            print_influence(backend, outcomes[0], self.messages, is_text=self.output.form == "text")
         return report
 
 

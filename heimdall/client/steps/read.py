@@ -18,7 +18,7 @@ from heimdall.errors import CaptureError
 from heimdall.inputs.files.folders import POLL_S, identity, slug
 from heimdall.inputs.files.load import load_scenes, load_sources
 from heimdall.inputs.files.missing import naming_all_missing
-from heimdall.inputs.files.notes import LeftOut, NotChosen, Routine, count_notes, log_notes
+from heimdall.inputs.files.notes import AboutTiming, LeftOut, NotChosen, Routine, count_notes, log_notes
 from heimdall.inputs.files.readers.raw_iq import STDIN
 from heimdall.inputs.files.reading import ReadOptions, options_or_default
 from heimdall.inputs.files.sidecars import expanded
@@ -43,7 +43,11 @@ GivenReceivers = FilePath | Sequence[Receiver]
 
 @dataclass(frozen=True, slots=True)
 class Recordings:
-    """Reads recordings from files or folders. See `load_scenes` for `limit_bytes` and `each_capture`."""
+    """Reads recordings from files or folders. See `load_scenes` for `limit_bytes` and `each_capture`.
+
+    Attributes:
+        timing_matters: whether the model may use times of arrival. If not, `read` logs no notes about timing.
+    """
 
     files: Sequence[str]
     reading: ReadOptions
@@ -51,6 +55,7 @@ class Recordings:
     job_id: str | None = None
     each_capture: bool = False
     report: InputReport = field(default_factory=InputReport)
+    timing_matters: bool = True
 
     def read(self, *, is_repeat: bool = False) -> list[Transmission]:
         """Return one transmission for each set of simultaneous recordings in the files.
@@ -83,7 +88,8 @@ class Recordings:
             if self.job_id is None and any(isinstance(note, NotChosen) for note in notes):
                 notes.append("to get a fix from every capture, give --each-capture")
         finally:
-            log_notes(logger, notes, self.report)
+            relevant = (note for note in notes if self.timing_matters or not isinstance(note, AboutTiming))
+            log_notes(logger, relevant, self.report)
         if self.job_id is not None and len(transmissions) > 1:
             raise CaptureError(
                 "--job-id names a single job, but there are several recordings: give only one FILE, or omit --job-id"

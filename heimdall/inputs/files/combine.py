@@ -18,7 +18,7 @@ from heimdall.inputs.files.alignment import (
 )
 from heimdall.inputs.files.formats import Source, all_with_options, open_sources
 from heimdall.inputs.files.misread import Misread
-from heimdall.inputs.files.notes import LeftOut, Routine, unreadable
+from heimdall.inputs.files.notes import AboutTiming, LeftOut, Routine, unreadable
 from heimdall.inputs.files.readers.kiwi import UnknownWeek
 from heimdall.inputs.files.reading import ReadOptions
 from heimdall.inputs.files.recording import StoredCapture, joined
@@ -356,7 +356,7 @@ def _doubts(firsts: Sequence[StoredCapture], common_hz: float | None) -> Iterato
             "the start time looks rounded to a millisecond; locating by time of arrival needs it to the microsecond. "
             "Ignore this if the time is exact"
         )
-        yield f"{', '.join(coarse)}: {what}"
+        yield AboutTiming(f"{', '.join(coarse)}: {what}")
     # Long recordings overlap in spite of leap seconds, but their signals do not match.
     dated = [capture for capture in firsts if capture.start_ns is not None]
     yield from filter(

@@ -33,6 +33,12 @@ class Implausible(Message):
     __slots__ = ()
 
 
+class AboutTiming(Message):
+    """A note that matters only to a model that uses times of arrival."""
+
+    __slots__ = ()
+
+
 class LeftOut(Message):
     """A note that some input was skipped. It records the kind of input, such as "files", and the count."""
 

@@ -85,10 +85,11 @@ def _of_files(
             if all(_fits(job.dataset, contract) for job in jobs):
                 return jobs  # Unconverted, so that the samples are exactly those that the training code has read.
     names = [str(file) for file in files]
+    recordings = Recordings(names, reading, report=report, timing_matters=contract is None or contract.needs_arrivals)
     with naming_all_missing(names, reading, needs_sigma=False):
-        jobs = list(_converted(names, reading, report))
+        jobs = list(_converted(recordings))
         if contract is not None and not all(_has_rate(job.dataset, contract) for job in jobs):
-            return list(_converted(names, replace(reading, resample=contract.sample_rate), report))
+            return list(_converted(replace(recordings, reading=replace(reading, resample=contract.sample_rate))))
     return jobs
 
 
@@ -118,9 +119,9 @@ def _has_rate(dataset: JobDataset, contract: ModelContract) -> bool:
     return wanted is None or rate is None or abs(rate - wanted) <= RATE_TOLERANCE * wanted
 
 
-def _converted(names: Sequence[str], reading: ReadOptions, report: InputReport) -> Iterator[IqJob]:
-    for transmission in Recordings(names, reading, report=report).read():
-        capture = job_of(prepared(transmission, report))
+def _converted(recordings: Recordings) -> Iterator[IqJob]:
+    for transmission in recordings.read():
+        capture = job_of(prepared(transmission, recordings.report))
         assert isinstance(capture, Capture), "recordings are IQ"
         yield _as_job(transmission.name, capture)
 

@@ -43,6 +43,17 @@ def test_golden_combines_one_array_per_receiver(tmp_path, factor):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("uses_times", [False, True])
+def test_golden_doubts_a_rounded_start_only_if_the_model_uses_times_of_arrival(tmp_path, uses_times):
+    """A network of levels does not care."""
+    for name in "ab":
+        np.save(tmp_path / name, np.frombuffer(tone(n=2048), "<c8"))
+    model = BUILTIN if uses_times else write_model(tmp_path / "net.onnx")
+    ran = model_command("golden", model, tmp_path / "a.npy", tmp_path / "b.npy", *RECEIVERS, "--rate", SAMPLE_RATE)
+    assert ("looks rounded" in ran.stderr) == uses_times
+
+
+@pytest.mark.slow
 def test_golden_reads_a_table_of_arrivals(tmp_path):
     """Each transmission gives a vector."""
     (tmp_path / "rx.csv").write_text("name,latitude,longitude\na,45.0,7.5\nb,45.1,7.6\nc,45.0,7.7\nd,44.9,7.6\n")

@@ -18,6 +18,10 @@ from worker.runtime.child import ChildLimits, run_child
 from worker.runtime.errors import Unavailable
 
 _INHERITANCE: Final = "worker.rollout.completion.inheritance"
+_OWN_CONTRACT_FIRST: Final = (
+    "If its features, axes or units have changed, it needs a contract of its own. {}. Only if you are sure that none "
+    "of them has changed, skip these tests with `{}`"
+)
 
 
 class ReadableRegistry(Protocol):
@@ -117,7 +121,7 @@ class Completer:
                 raise ModelRejected(explain_failure(failure, stored_bytes(directory), self.limits))
             remedy = _by_hand(record)
             if record is not None and failure["is_disagreement"]:
-                remedy = f"If that contract fits it, run `{record.register_command('--contract-from', donor.version)}`"
+                remedy = _OWN_CONTRACT_FIRST.format(remedy, record.register_command("--contract-from", donor.version))
             raise ModelRejected(f"{refusal}: {failure['not_inherited']}. {remedy}")
 
     def _serving_besides(self, version: str) -> VersionRecord | None:

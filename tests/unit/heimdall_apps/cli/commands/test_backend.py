@@ -1,6 +1,7 @@
 """Tests of what `--model` may name in `heimdall locate`, with a real registry."""
 
 import json
+import re
 import shutil
 import sqlite3
 from contextlib import closing
@@ -68,12 +69,13 @@ def test_plain_version_inherits_its_contract_and_the_registry_stays_unchanged(te
 
 @pytest.mark.slow
 def test_version_that_workers_would_refuse_runs_only_with_a_named_contract(team, locate, tmp_path):
-    """The refusal names both options, and each of them works."""
+    """The refusal names a contract of its own first, and then the way around the tests. Each of them works."""
     team.log(retrained(FAR))
     (tmp_path / "draft.json").write_text(json.dumps(contract()))
     refused = locate("models:/net/2")
     assert refused.exit_code == 2
     assert "sigmas apart" in refused.stderr
+    assert re.search("a contract of its own.*--contract contract.json.*Only if.*--contract-from 1", refused.stderr)
     assert "give --contract FILE, or --contract-from" in refused.stderr
     wanted = latitude(locate(tmp_path / "first.onnx")) + FAR
     for named in (["--contract-from", 1], ["--contract", tmp_path / "draft.json"]):

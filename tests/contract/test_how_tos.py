@@ -14,6 +14,7 @@ import heimdall
 from heimdall.inputs.files import formats
 from heimdall.simulation.situations import Situation, simulate
 from tests.support.checkout import ROOT
+from tests.support.level_network import write_sigmf
 from tests.support.pages import blocks
 from tests.support.up import terminal
 from worker.config import Settings
@@ -40,6 +41,20 @@ def test_diagnosis_commands_show_what_the_guide_describes(tmp_path):
     assert re.search(r"mark +truth is \d+ m from the fix", printed)
     assert re.search(r"quality +dilution .* gap .* consistency", printed)
     assert {"coherence", "residual_ns"} <= json.loads((tmp_path / "fix.json").read_bytes())["arrivals"][0].keys()
+
+
+@pytest.mark.slow
+def test_the_guides_network_shows_the_amplified_receiver(tmp_path):
+    """With Rivalba 40 dB too loud, the guide's command prints the lines that it shows, apart from the positions."""
+    capture = heimdall.load(ROOT / "examples/scene.sigmf-meta").capture
+    gains = np.array([[100 if receiver.id == "Rivalba" else 1] for receiver in capture.receivers])
+    (tmp_path / "examples").mkdir()
+    (tmp_path / "examples/models").symlink_to(ROOT / "examples/models")
+    write_sigmf(replace(capture, samples=capture.array() * gains, datatype="cf32_le"), tmp_path / "examples/scene")
+    command = ["bash", "-euc", EXAMPLES["network"]]
+    printed = subprocess.check_output(command, cwd=tmp_path, env=terminal(tmp_path), text=True)
+    shown = re.search(r"```text\n(.*?)```", (ROOT / "docs/bad-fix.md").read_text(encoding="utf-8"), re.DOTALL)[1]
+    assert [line for line in re.sub(r"[\d.]+° N.*", "", shown).splitlines() if line not in printed] == []
 
 
 @pytest.mark.parametrize(

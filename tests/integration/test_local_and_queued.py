@@ -1,6 +1,9 @@
 """A job gets the same answer in this process as from a worker."""
 
+import asyncio
+import json
 from dataclasses import replace
+from uuid import uuid4
 
 import numpy as np
 import pytest
@@ -10,10 +13,11 @@ from heimdall.client.local import Locator
 from heimdall.errors import LocalizationError
 from heimdall.inference.builtin import BUILTIN
 from heimdall.wire.problems import QUIET_CHANNEL, Problem
+from heimdall.wire.result import RESULT_KEY_PREFIX
 from tests.support.captures import simulated, windows
 from tests.support.checkout import ROOT
 from tests.support.networks import Layout
-from tests.support.station import command
+from tests.support.station import PATIENCE_S, command
 
 EXAMPLES = ROOT / "examples" / "models"
 MAY_DIFFER = {
@@ -87,3 +91,27 @@ async def test_local_and_queued_jobs_give_identical_results_and_errors(shared_st
     await jobs.locate(b"x", job_id=f"last-{model.stem}")
     await jobs.until(lambda: jobs.dead and jobs.dead[-1].headers["heimdall-job-id"].startswith("last-"))
     assert {letter.headers["heimdall-job-id"] for letter in jobs.dead[:-1]} == dead
+
+
+async def test_levels_reach_every_reader_also_from_the_cache(shared_station, jobs):
+    """The reply, Redis and the event have the levels of a local fix, whether or not the features were computed."""
+    model, capture = EXAMPLES / "torino.onnx", simulated(7)
+    shared_station.registry.register(model, alias="production")
+    await command(jobs, command="reload")
+    wanted = Locator(model).request(capture).model_dump()["receiver_levels"]
+    assert len(wanted) == capture.num_channels
+
+    async def ask(job_id):
+        reply = (await jobs.locate(capture.body(), sigmf=capture.metadata(), job_id=job_id)).json
+        await jobs.until(lambda: job_id in events())
+        stored = json.loads(shared_station.redis.get(f"{RESULT_KEY_PREFIX}{job_id}"))
+        assert [each["receiver_levels"] for each in (reply, stored, events()[job_id])] == [wanted] * 3
+        return reply["cache_hit"]
+
+    def events():
+        return {event.json["data"].get("job_id"): event.json["data"] for event in jobs.events}
+
+    assert not await ask("levels-first")
+    async with asyncio.timeout(PATIENCE_S):  # The cache may be written after the reply.
+        while not await ask(f"levels-{uuid4().hex}"):
+            pass

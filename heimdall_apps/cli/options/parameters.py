@@ -94,7 +94,7 @@ Resample = Annotated[
 ]
 Compact = Annotated[bool, part("--ci16", "Send 16-bit integers, half the size of cf32.")]
 AsJson = Annotated[bool, output("--json", "Print a line of JSON per result.")]
-Verbose = Annotated[bool, output("--verbose -v", "Also show routine notes, timings and digests.")]
+Verbose = Annotated[bool, output("--verbose -v", "Also show routine notes, receivers' levels, timings and digests.")]
 
 WindowMs = Annotated[
     float | None,

@@ -14,6 +14,7 @@ from yarl import URL
 from heimdall.wire.problems import ErrorCode
 from heimdall_apps.cli.main import app
 from tests.support.fake_worker import FakeWorker, batch_result, fake_worker, problem, rate_mismatch, result
+from tests.support.level_network import capture_with, write_sigmf
 
 IQ = bytes(range(200)) * 10
 
@@ -158,3 +159,12 @@ async def test_missing_virtual_host_is_reported_clearly(locate: Locate, recordin
     assert ran.exit_code == 3, ran.output
     assert "Check that the virtual host exists" in ran.stderr
     assert "OpenOk" not in ran.output
+
+
+async def test_verbose_sends_workers_no_job_without_a_receiver(
+    locate: Locate, worker: FakeWorker, tmp_path: Path
+) -> None:
+    """Workers would publish those fixes, so the command names the model that can compute them here."""
+    ran = await locate(write_sigmf(capture_with(), tmp_path / "job"), "--verbose")
+    assert (ran.exit_code, len(worker.jobs)) == (0, 1)
+    assert "without each receiver, add --model models:/demo/3." in ran.stderr

@@ -50,7 +50,7 @@ def test_each_window_of_a_batch_has_its_own_levels(tmp_path):
     first, second = capture_with(), capture_with(c=LEVELS_DB["c"] + 30)
     halves = windows((0, first.length), (first.length, first.length))
     batch = replace(first, samples=np.hstack([first.samples, second.samples]), windows=halves)
-    quiet, loud = map(levels_of, heimdall.Locator(write_network(tmp_path)).locate(batch).predictions)
+    quiet, loud = map(levels_of, heimdall.Locator(write_network(tmp_path)).request(batch).predictions)
     assert {name: loud[name] - quiet[name] for name in SITES} == pytest.approx(
         {"a": 0, "b": 0, "c": 30, "d": 0}, abs=0.02
     )
@@ -68,13 +68,13 @@ def test_out_of_distribution_check_gives_the_levels_in_both_units():
 
 
 def test_receiver_that_the_check_leaves_out_keeps_its_level():
-    """Its level is what explains the warning. The others keep theirs too."""
+    """It records only a spur at half of full scale. The others keep their levels too."""
     locator, capture = heimdall.Locator(TORINO), simulated(array=True)
     samples, name = capture.samples.copy(), capture.receivers[2].id
-    samples[2] = np.random.default_rng(0).normal(size=(capture.length, 2)) @ [1e-4, 1e-4j]
+    samples[2] = 0.5 * np.exp(2j * np.arange(capture.length))
     fix = locator.locate(replace(capture, samples=samples))
     assert [receiver.id for receiver in fix.receivers_ignored] == [name]
-    assert levels_of(fix) == levels_of(locator.locate(capture)) | {name: pytest.approx(-77, abs=0.5)}
+    assert levels_of(fix) == levels_of(locator.locate(capture)) | {name: pytest.approx(-6.02, abs=0.01)}
 
 
 def test_model_that_measures_no_levels_reports_none():

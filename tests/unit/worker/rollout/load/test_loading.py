@@ -99,6 +99,14 @@ def test_cache_scope_depends_on_the_contract(tmp_path):
     assert len(scopes) == 2
 
 
+def test_cache_scope_depends_on_what_is_measured_beside_the_outputs(tmp_path, monkeypatch):
+    """A cache hit must not lack the levels because an older worker has written the entry."""
+    written = write(tmp_path, beside=proven())
+    before = load(tmp_path, written)
+    monkeypatch.setattr(type(before.model.plan), "measures", ("heimdall.levels",))
+    assert load(tmp_path, written).cache_scope != before.cache_scope
+
+
 def test_a_wrong_digest_is_rejected(tmp_path):
     """The error shows the digests of the registered and the downloaded file."""
     write(tmp_path, beside=proven())

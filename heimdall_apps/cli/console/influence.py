@@ -45,7 +45,7 @@ def print_influence(backend: Backend, outcome: CompletedTransmission, messages: 
 
 
 def _rows(model: Here, recording: Transmission, fix: LocalizationResult, messages: Console) -> list[list[str]]:
-    from heimdall.client.in_process.leave_one_out import leave_one_out  # noqa: PLC0415 - it needs the extra `local`
+    from heimdall.client.leave_one_out import leave_one_out  # noqa: PLC0415 - it needs the extra `local`
 
     rows = []
     with progress_bar(messages, "leaving out each receiver", len(fix.receivers_used)) as advance:

@@ -16,6 +16,7 @@ from heimdall.wire.problems import QUIET_CHANNEL, Problem
 from heimdall.wire.result import RESULT_KEY_PREFIX
 from tests.support.captures import simulated, windows
 from tests.support.checkout import ROOT
+from tests.support.gateways import running_gateway
 from tests.support.networks import Layout
 from tests.support.station import PATIENCE_S, command
 
@@ -93,8 +94,9 @@ async def test_local_and_queued_jobs_give_identical_results_and_errors(shared_st
     assert {letter.headers["heimdall-job-id"] for letter in jobs.dead[:-1]} == dead
 
 
+@pytest.mark.slow
 async def test_levels_reach_every_reader_also_from_the_cache(shared_station, jobs):
-    """The reply, Redis and the event have the levels of a local fix, whether or not the features were computed."""
+    """The reply, Redis, the event and the gateway have the levels of a local fix."""
     model, capture = EXAMPLES / "torino.onnx", simulated(7)
     shared_station.registry.register(model, alias="production")
     await command(jobs, command="reload")
@@ -115,3 +117,6 @@ async def test_levels_reach_every_reader_also_from_the_cache(shared_station, job
     async with asyncio.timeout(PATIENCE_S):  # The cache may be written after the reply.
         while not await ask(f"levels-{uuid4().hex}"):
             pass
+    with running_gateway(shared_station) as gateway:
+        async with gateway.client() as http:
+            assert (await http.get("/api/v1/results/levels-first")).json()["receiver_levels"] == wanted

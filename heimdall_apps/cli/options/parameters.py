@@ -1,9 +1,13 @@
 """Options shared by the commands."""
 
 from collections.abc import Callable
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 import typer
+
+URI_VARIABLES: Final = ["HEIMDALL_MLFLOW_TRACKING_URI", "MLFLOW_TRACKING_URI"]
+NAME_VARIABLES: Final = ["HEIMDALL_MODEL_NAME", "MLFLOW_MODEL_NAME"]
+"""As for a worker, the first that is set counts. A running `heimdall up` provides the first if the user has not."""
 
 
 def panel(title: str | None) -> Callable[..., Any]:
@@ -90,7 +94,7 @@ Resample = Annotated[
 ]
 Compact = Annotated[bool, part("--ci16", "Send 16-bit integers, half the size of cf32.")]
 AsJson = Annotated[bool, output("--json", "Print a line of JSON per result.")]
-Verbose = Annotated[bool, output("--verbose -v", "Also show routine notes, timings and digests.")]
+Verbose = Annotated[bool, output("--verbose -v", "Also show routine notes, receivers' levels, timings and digests.")]
 
 WindowMs = Annotated[
     float | None,

@@ -223,6 +223,7 @@ QUEUED = {
 """Expected panel values while three jobs are queued."""
 ONLY_POSITIVE = ("Event-loop lag", "Processor", "Redis memory")
 """Panels whose values are unpredictable, and are only checked to be positive."""
+WAITS = "Store or workers, mean wait"
 RECEIVER_PANELS = (
     "Receiver faults",
     "Relative level",
@@ -248,7 +249,8 @@ def test_each_panel_shows_the_expected_values_for_a_known_load(
             assert {legend: shown[legend] for legend in expected} == pytest.approx(expected, rel=tolerance), title
     for title in ONLY_POSITIVE:
         assert min(read_panel(server, title, *span).values()) > 0, title
-    assert PANELS.keys() == {*QUEUED, *ONLY_POSITIVE, *RECEIVER_PANELS}.union(*by_tolerance.values())
+    assert read_panel(server, WAITS, *span)["queue"] > 0  # No job has a claim, so `fetch` has no mean.
+    assert PANELS.keys() == {WAITS, *QUEUED, *ONLY_POSITIVE, *RECEIVER_PANELS}.union(*by_tolerance.values())
 
 
 @pytest.mark.parametrize("expression", ANNOTATIONS)

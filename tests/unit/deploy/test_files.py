@@ -58,4 +58,4 @@ def test_dashboard_and_alerts_use_only_defined_metrics() -> None:
     catalogue = set(re.findall(r'"(heimdall_\w+)"', (ROOT / "worker/telemetry/metrics.py").read_text()))
     for file in ("deploy/grafana/dashboards/worker.json", "deploy/prometheus/alerts.yml"):
         requested = set(re.findall(r"heimdall_[a-z_]+", (ROOT / file).read_text()))
-        assert {re.sub(r"_(total|bucket|count)$", "", name) for name in requested} <= catalogue
+        assert {re.sub(r"_(total|bucket|count|sum)$", "", name) for name in requested} <= catalogue

@@ -22,6 +22,9 @@ from heimdall.inputs.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX
 from heimdall.inputs.job.omissions import InputReport
 from heimdall.inputs.job.transmission import Transmission
 from heimdall.inputs.tasks.reading import NO_TASKS, TaskFolders, Tasks
+from heimdall.numerics.geo.sites import centroid
+from heimdall.numerics.geo.wgs84 import distance_m
+from heimdall.wire.geo import Receiver
 from heimdall.wire.text import abridged, printable
 
 if TYPE_CHECKING:  # Contracts need SciPy, without which `heimdall locate` starts sooner.
@@ -31,6 +34,9 @@ logger = logging.getLogger(__name__)
 
 _NAMED: Final = 20
 """Number of tasks or labels that a warning names. More would push the results off the screen."""
+_FAR_CLOSER: Final = 10.0
+"""Factor by which a swap must bring a label closer. By chance, that would hardly befall a distant transmitter."""
+_POLE_DEG: Final = 90.0
 
 
 def is_dataset(source: str) -> bool:
@@ -61,11 +67,15 @@ class DataSet:
     def transmissions(
         self, report: InputReport, contracts: Sequence[ModelContract] = (), limit_bytes: int | None = None
     ) -> Iterator[Transmission]:
-        """Yield the SigMF recordings and then the tasks. One that cannot be read holds its error. See `Tasks.read`."""
+        """Yield the SigMF recordings and then the tasks. One that cannot be read holds its error. See `Tasks.read`.
+
+        Args:
+            limit_bytes: the size to which a larger SigMF recording is reduced, or None to use all of it.
+        """
         for _, files in groupby(self.sigmf_files(), lambda file: file.parent):
             for together in self._scenes(list(files)):
                 yield from self._read(together, report, limit_bytes)
-        yield from self.tasks.read(report, contracts, limit_bytes)
+        yield from self.tasks.read(report, contracts)
 
     def _scenes(self, files: list[Path]) -> list[list[Path]]:
         """Keep a folder's files together if each is one receiver's recording of the same time."""
@@ -136,8 +146,27 @@ def _labels(table: Path, tasks: Tasks, report: InputReport) -> dict[str, Label]:
     if not tasks:
         raise CaptureError("--labels applies only to task folders, and there are none. SigMF has labels in annotations")
     labels, unused = match_labels(table, tasks.listed)
+    _refuse_swapped(table, labels, tasks.options.receivers)
     unlabelled = [task.name for task in tasks.listed if task.name not in labels]
     for kind, names in (("tasks without a label", unlabelled), ("labels without a task", unused)):
         if names:
             report.warn(kind, f"{kind} ({len(names):,}): {abridged(names, _NAMED)}")
     return labels
+
+
+def _refuse_swapped(table: Path, labels: Mapping[str, Label], receivers: Sequence[Receiver]) -> None:
+    """Raise CaptureError if labels lie far from the receivers, and near them with their coordinates swapped."""
+    middle = centroid([receiver.geolocation for receiver in receivers])
+    radius_m = max(distance_m(*middle, *receiver.geolocation.coordinates[1::-1]) for receiver in receivers)
+
+    def is_swapped(longitude: float, latitude: float) -> bool:
+        if abs(longitude) > _POLE_DEG:
+            return False
+        swapped_m = max(distance_m(*middle, longitude, latitude), radius_m)
+        return distance_m(*middle, latitude, longitude) > _FAR_CLOSER * swapped_m
+
+    if swapped := [name for name, label in labels.items() if is_swapped(*label.truth.coordinates[:2])]:
+        raise CaptureError(
+            f"table of labels {table}: latitude and longitude seem swapped for {abridged(swapped)}, which would "
+            "otherwise be far from the receivers"
+        )

@@ -23,13 +23,15 @@ from heimdall.inputs.text.tables import TableRow, has_header, read_table, read_t
 from heimdall.wire.geo import Point
 from heimdall.wire.text import abridged, printable
 
+_MAY_NUMBER_ROWS: Final = ("id",)
+"""A column of this name must give the tasks' exact names. Otherwise, row 12 would become the label of task 0012."""
 _TASK_COLUMNS: Final = (
     ("task", "task_id", "taskid", "task_name"),
-    ("session", "session_id", "folder", "recording"),
+    ("session", "session_id", "folder", "recording", "path", "dir", "directory", "prefix"),
     ("name",),
-    ("id",),
+    _MAY_NUMBER_ROWS,
 )
-"""The names of the task's column, by preference. Beside a better one, `id` is usually the number of the row."""
+"""The names of the task's column, by preference."""
 _OF_TRUTH: Final = ("", "true_", "truth_", "tx_", "transmitter_")
 _COLUMNS: Final = {
     **{f"{of}{name}": "latitude" for of in _OF_TRUTH for name in ("latitude", "lat", "latitude_deg", "lat_deg")},
@@ -75,25 +77,32 @@ def match_labels(table: Path, tasks: Sequence[Task]) -> Matched:
         CaptureError: the table is not valid, contradicts itself, has a row that fits several tasks, or fits no task.
     """
     where = f"table of labels {table}"
-    rows = [row for row in map(_labelled, _rows(read_text(table, where), where)) if row]
+    text = read_text(table, where)
+    names = _task_column(text, where)
+    rows = [row for row in map(_labelled, read_table(text, where, _columns(names), _NEEDED)) if row]
     if not rows:
         raise CaptureError(f"{where}: it contains no position")
     matched: dict[str, _Row] = {}
-    unused = _match(_match(rows, tasks, str, matched), tasks, _loosely, matched)
+    unused = _match(rows, tasks, str, matched)
+    if names is not _MAY_NUMBER_ROWS:
+        unused = _match(unused, tasks, _loosely, matched)
     if not matched:
         raise CaptureError(
             f"{where}: none of its rows names a task. It has {abridged(row.task for row in rows)}, but the tasks are "
-            f"{abridged(task.name for task in tasks)}"
+            f"{abridged(task.name for task in tasks)}. Check that their column is named `task`"
         )
     labels = {name: row.label for name, row in matched.items()}
     return Matched(labels, list(dict.fromkeys(row.task for row in unused)))
 
 
-def _rows(text: str, where: str) -> Iterable[TableRow]:
-    """Read the table with the best of the names that its column of tasks may have."""
-    choices = [_COLUMNS | dict.fromkeys(names, "task") for names in _TASK_COLUMNS]
-    best = next((columns for columns in choices if has_header(text, where, columns, _NEEDED)), choices[0])
-    return read_table(text, where, best, _NEEDED)
+def _task_column(text: str, where: str) -> tuple[str, ...]:
+    """Return the best group of names that the table's column of tasks has."""
+    fitting = (names for names in _TASK_COLUMNS if has_header(text, where, _columns(names), _NEEDED))
+    return next(fitting, _TASK_COLUMNS[0])
+
+
+def _columns(of_task: Sequence[str]) -> dict[str, str]:
+    return _COLUMNS | dict.fromkeys(of_task, "task")
 
 
 def _labelled(row: TableRow) -> _Row | None:
@@ -104,6 +113,8 @@ def _labelled(row: TableRow) -> _Row | None:
         return None
     row.require(_NEEDED)
     numbers = row.numbers((*_POSITION, "sigma_m"))
+    if numbers["latitude"] == numbers["longitude"] == 0:
+        raise CaptureError(f"{row.where}: 0, 0 stands for an unknown position: leave both cells empty")
     try:
         truth = Point(coordinates=(numbers["longitude"], numbers["latitude"]))
     except ValidationError:

@@ -12,7 +12,7 @@ from heimdall.errors.message import without_advice
 from heimdall.evaluation.datasets import DataSet
 from heimdall.evaluation.labels import Label, Labelled
 from heimdall.evaluation.scenes import Scene, failed, located
-from heimdall.inputs.files.load import JOB_BYTES, load
+from heimdall.inputs.files.load import load
 from heimdall.inputs.files.reading import ReadOptions
 from heimdall.inputs.job.capture import Capture
 from heimdall.inputs.job.omissions import InputReport
@@ -44,11 +44,11 @@ class LabelledJob(NamedTuple):
 def labelled_jobs(
     labelled: Iterable[Labelled], dataset: DataSet, clients: Sequence[Client], report: InputReport
 ) -> Iterator[LabelledJob]:
-    """Read the labelled parts of SigMF recordings, and then a data set's tasks. Only workers need tasks reduced."""
+    """Read the labelled parts of SigMF recordings, and then a data set's tasks."""
     for recording in labelled:
         yield _loaded(recording, dataset.reading)
     contracts = [client.contract for client in clients if isinstance(client, Here)]
-    for task in dataset.tasks.read(report, contracts, None if contracts else JOB_BYTES):
+    for task in dataset.tasks.read(report, contracts):
         assert isinstance(task.job, Capture | HeimdallError), "tasks are IQ"
         yield LabelledJob(task.name, task.job, [dataset.labels[task.name]])
 

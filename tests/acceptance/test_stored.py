@@ -71,6 +71,17 @@ def test_s3_and_workers_give_the_same_fixes_as_a_disk(sessions, shared_station, 
         assert (code, "cannot be listed: HTTP 404 NoSuchBucket" in said) == (2, True)
 
 
+def test_task_that_is_too_large_for_the_workers_is_not_reduced(sessions, shared_station):
+    """Reduced to its strongest part, it would get another fix than its claim does."""
+    for number, row in enumerate(samples_of(0), 1):
+        np.save(sessions / f"0000/websdr_{number}.npy", np.concatenate([np.tile(row / 10, 100), np.tile(row, 60)]))
+    here, queued = (
+        locate("sessions/0000", *where, env={"HEIMDALL_AMQP_URL": shared_station.amqp_url})
+        for where in (("--model", "net.onnx"), ())
+    )
+    assert (here[0], queued[0], queued[1][0]["code"]) == (0, 1, "too_large"), queued[2]
+
+
 def test_documented_programs_reprocess_and_compare_a_plain_version(sessions, shared_station, registry_file, tmp_path):
     """Version 2 has no contract, and is better. A second comparison replaces the first."""
     team = Team(f"sqlite:///{shutil.copy(registry_file, tmp_path / 'team.db')}", tmp_path)

@@ -7,6 +7,7 @@ table from 1, and would shift files that are matched by their order.
 import re
 from collections.abc import Collection, Mapping, Sequence
 from posixpath import splitext
+from typing import Final
 
 from heimdall.errors import CaptureError, option
 from heimdall.errors.message import Message
@@ -15,6 +16,9 @@ from heimdall.inputs.receivers.names import named_in
 from heimdall.inputs.receivers.table import ReceiverTable
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import abridged
+
+_NAMED: Final = 16
+"""Names that an error lists: those of a usual network, and some stray files."""
 
 Names = tuple[str, ...]
 """The names of a task's files."""
@@ -41,6 +45,12 @@ def match_files(layouts: Collection[Names], options: ReadOptions) -> Mapping[Nam
     if may_be_in_order and (options.in_order or not isinstance(options.receivers, ReceiverTable)):
         in_order = dict(zip(stems, options.receivers, strict=True))
         return {names: [in_order[_stem(name)] for name in names] for names in layouts}
+    if options.in_order and not matched:
+        raise CaptureError(
+            f"an order needs one file for each of the {len(options.receivers)} receivers, but the tasks have "
+            f"{len(stems)} names of files: {abridged(stems, _NAMED)}. Remove those that are no recordings, or give "
+            "each receiver the name of its files as its `id` or `name`"
+        )
     refusal = Message(
         f"the tasks' files {abridged(unnamed)} match no receiver, and the receivers {abridged(unused)} have no file. "
         f"Give each receiver the name of its files, such as {unnamed[0]}, as its `id` or `name`"

@@ -26,7 +26,7 @@ from heimdall.inputs.tasks.listing import Task, list_tasks
 from heimdall.inputs.tasks.matching import Names, Owners, match_files
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import IgnoredReceiver
-from heimdall.wire.text import printable
+from heimdall.wire.text import abridged, printable
 from heimdall.wire.warnings import WarningCode
 
 if TYPE_CHECKING:  # Contracts need SciPy, without which `heimdall locate` starts sooner.
@@ -126,20 +126,17 @@ class Tasks:
         """Return the tasks that have these names."""
         return replace(self, listed=[task for task in self.listed if task.name in names])
 
-    def read(
-        self, report: InputReport, contracts: Sequence[ModelContract] = (), limit_bytes: int | None = None
-    ) -> Iterator[Transmission]:
-        """Yield each task, named after its folder.
+    def read(self, report: InputReport, contracts: Sequence[ModelContract] = ()) -> Iterator[Transmission]:
+        """Yield each task whole, named after its folder. A reduced one would get another fix than its claim does.
 
         Args:
             report: counts the receivers that are left out, and the tasks that are changed.
             contracts: those of the models that will get the jobs. If they share a sample rate, tasks get that rate.
-            limit_bytes: the size to which a larger task is reduced, or None to use all of it.
 
         Raises:
             CaptureError: the store has stopped working.
         """
-        reader = _Reader(self, Joiner(self.options, contracts), _common_rate(contracts), limit_bytes, report)
+        reader = _Reader(self, Joiner(self.options, contracts), _common_rate(contracts), report)
         for task, contents in zip(self.listed, fetch_all(self.listed, self._wanted, self.s3), strict=True):
             try:
                 yield reader.read(task, contents)
@@ -167,7 +164,6 @@ class _Reader:
     tasks: Tasks
     joiner: Joiner
     model_rate: float | None
-    limit_bytes: int | None
     report: InputReport
 
     def read(self, task: Task, contents: Contents) -> Transmission:
@@ -183,7 +179,7 @@ class _Reader:
             options = replace(options, resample=wanted)
         if options.resample is not None:  # Otherwise, the model tests the bytes itself.
             refuse_misread([recording])
-        loaded = load_sources([with_options(recording, options)], options, self.limit_bytes)
+        loaded = load_sources([with_options(recording, options)], options, None)
         self._count(loaded.classified_notes)
         for _, fault in fetched.absent:
             self.report.add("receivers' files", fault.detail)
@@ -203,6 +199,13 @@ class _Reader:
         for name, owner in zip(task.files, self.tasks.owners[task.files], strict=True):
             if owner and (first := files.setdefault(owner.id, name)) != name:
                 raise CaptureError(f"{task.location}: {first} and {name} both belong to {owner.id}: remove one")
+        unnamed = [name for name in task.files if name not in files.values()]
+        unused = [receiver.id for receiver in self.tasks.options.receivers if receiver.id not in files]
+        if unnamed and unused:  # Its files may count from 0, so that each would belong to another receiver.
+            raise CaptureError(
+                f"{task.location}: {abridged(unnamed)} matches no receiver, and {abridged(unused)} has no file: check "
+                "how its files are numbered, or remove those that are no recordings"
+            )
         return files
 
     def _count(self, notes: Sequence[str]) -> None:

@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass
-from itertools import cycle
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -25,7 +24,8 @@ class EvaluatedModels(ModelOptions):
         list[str] | None, option("--model MODEL", f"{MODEL_HELP} Give it twice to compare the second with the first.")
     ] = None
     contract: Annotated[
-        list[Path] | None, option("--contract FILE", f"{CONTRACT_HELP} With two models, give one for both, or two.")
+        list[Path] | None,
+        option("--contract FILE", f"{CONTRACT_HELP} In a comparison, a single one is the candidate's."),
     ] = None
 
     @property
@@ -55,8 +55,10 @@ class EvaluatedModels(ModelOptions):
         if not self.is_local:
             return self._workers(timeout)
         addresses: Sequence[str | None] = self.model or [None]
-        contracts: Sequence[Path | None] = self.contract or [None]
-        return nullcontext(self.load_all(list(zip(addresses, cycle(contracts)))))
+        given = self.contract or []
+        # With the candidate's contract, the baseline would give wrong fixes, and lose.
+        contracts = [*[None] * (len(addresses) - len(given)), *given]
+        return nullcontext(self.load_all(list(zip(addresses, contracts, strict=True))))
 
     @asynccontextmanager
     async def _workers(self, timeout: float) -> AsyncIterator[Sequence[Client]]:

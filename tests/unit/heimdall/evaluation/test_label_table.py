@@ -32,10 +32,11 @@ def match(tmp_path):
         ('Drive of May\n\nlongitude , latitude , name\n7.5 , 45.25 , 007 \n-3.5, 40.5, "Tür"\n', "utf-8"),
         (f",{HEAD}0,7.0,45.25,7.5\n1,tu\N{COMBINING DIAERESIS}r,40.5,-3.5\n", "utf-8"),
         (f"id,{HEAD}7,Tür,40.5,-3.5\n8,'007,45.25,7.5\n", "utf-8"),
+        ("id,path,lat,lon\n7,sessions/Tür,40.5,-3.5\n8,sessions/007,45.25,7.5\n", "utf-8"),
         (f"{HEAD}sessions/007/,45°15'N,7°30'E\ns3://iq/sessions/Tür,40.5 N,3.5 W\n", "utf-8"),
         (f"{HEAD}007,45.25,7.5\n007,45.250,7.50\n{HEAD}Tür,40.5,-3.5\nlater,,\n", "utf-8"),
     ],
-    ids=["clean", "Excel", "Unicode Text", "by hand", "pandas", "row numbers", "paths", "joined"],
+    ids=["clean", "Excel", "Unicode Text", "by hand", "pandas", "row numbers", "id and path", "paths", "joined"],
 )
 def test_table_as_people_save_it_gives_the_same_labels(match, text, encoding):
     """No row is left over."""
@@ -57,6 +58,8 @@ def test_table_as_people_save_it_gives_the_same_labels(match, text, encoding):
         ("task,lat,lon,true_lat,true_lon\n007,45.3,7.4,45.25,7.5\n", "two columns state the latitude"),
         ("task,lat,lon,sigma_m\n007,45.25,7.5,-1\n", "sigma_m must be zero or more"),
         ("run,latitude,longitude\n007,45.25,7.5\n", "it has no task"),
+        (f"{HEAD}007,0,0.0\n", "line 2: 0, 0 stands for an unknown position"),
+        ("id,latitude,longitude\n7,45.25,7.5\n", "none of its rows names a task"),
         (HEAD, "it contains no position"),
     ],
 )

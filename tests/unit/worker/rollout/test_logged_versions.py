@@ -139,7 +139,9 @@ async def test_version_that_differs_is_refused_until_its_command_is_run(team, wo
     assert re.search(reason, refusal)
     assert (worker.serving, worker.swapper.refusals) == ({"production": "1"}, {"2": refusal})
     assert team.registry.find(version="2").digest is None
-    assert (ran := await run(team, re.search("`(heimdall .*)`", refusal)[1])).exit_code == 0, ran.output
+    own, skipping = re.findall("`(heimdall model register .*?)`", refusal)
+    assert "--contract contract.json" in own
+    assert (ran := await run(team, skipping)).exit_code == 0, ran.output
     assert await worker.swapper.sync() == "production 2"
     assert (worker.swapper.refusals, team.aliases()) == ({}, {})
 

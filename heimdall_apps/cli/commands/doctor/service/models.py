@@ -20,6 +20,10 @@ from worker.rollout.version_files import stored_bytes
 from worker.runtime.errors import Unavailable
 
 REGISTRY: Final = Part("registry")
+_INTO_PRODUCTION: Final = (
+    "if you use stages, move a version to Production in MLflow; or else, heimdall ctl promote VERSION"
+)
+"""The first promotion sets an alias, which would override all later moves of stages."""
 
 
 async def examine_models(settings: Settings) -> Findings:
@@ -89,7 +93,7 @@ def _roll_out(view: RegistryView) -> Finding:
     try:
         plan = plan_rollout(view)
     except ModelRejected as error:
-        return REGISTRY.wrong(what, error.reason, "heimdall ctl promote VERSION")
+        return REGISTRY.wrong(what, error.reason, _INTO_PRODUCTION)
     named = ", ".join(
         f"{alias} {version}{' (rolled back)' if view.records[version].failed else ''}"
         for alias, version in view.aliases.items()
@@ -134,7 +138,7 @@ async def _loaded(
 def _version_remedy(record: VersionRecord, reason: str) -> str:
     """Return the command that completes a version without a digest, or else the one that examines the version."""
     named = re.findall(r"`(heimdall model register [^`]+)`", reason) if record.digest is None else []
-    return named[-1] if named else f"heimdall model check models:/{record.name}/{record.version}"
+    return named[0] if named else f"heimdall model check models:/{record.name}/{record.version}"
 
 
 def _registry_remedy(error: HeimdallError, advice: str, name: str) -> str:

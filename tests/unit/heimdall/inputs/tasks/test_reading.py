@@ -84,6 +84,7 @@ def test_short_files_stay_if_too_few_would_remain(sessions):
     [
         (lambda task: [file.write_bytes(b"") for file in task.glob("*.npy")], "has no samples"),
         (lambda task: shutil.copy(task / "websdr_1.npy", task / "websdr_1 (copy).npy"), "both belong to 1"),
+        (lambda task: (task / "websdr_4.npy").rename(task / "websdr_0.npy"), "check how its files are numbered"),
         (
             lambda task: [
                 (task / f"websdr_{n}.npy").rename(task / f"websdr_{n}_20260301T10150{n}Z.npy") for n in (1, 2)
@@ -128,6 +129,9 @@ def test_order_must_be_stated_and_survives_a_missing_file(sessions):
     first = read(in_order=True)[0]
     assert ids(first) == ["east", "south", "west"]
     np.testing.assert_array_equal(first.job.array(), samples_of(0)[1:])
+    np.save(sessions / "b/spectrum.npy", np.zeros(8))
+    with pytest.raises(CaptureError, match="4 receivers, but the tasks have 5 names of files: spectrum"):
+        read(in_order=True)
 
 
 def test_raw_files_and_the_options_for_reading_apply(sessions):

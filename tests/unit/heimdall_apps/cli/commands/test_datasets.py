@@ -168,6 +168,21 @@ def test_comparison_fails_only_the_worse_candidate():
     assert "Here, 3 have them" in better.stdout
 
 
+def test_single_contract_is_only_the_candidates():
+    """It would spoil the baseline, which has its own."""
+    Path("long.json").write_text(json.dumps(contract(min_samples=4096)))
+    assert (
+        "compare: pairs=0 lost=3 gained=0 " in heimdall("evaluate", *LABELLED, *BOTH, "--contract", "long.json").stdout
+    )
+
+
+def test_labels_with_swapped_coordinates_are_refused():
+    """A distant transmitter is no fault."""
+    Path("labels.csv").write_text("task,latitude,longitude\n001,45.1,7.7\n002,7.7,45.1\n003,52.5,13.4\n")
+    ran = heimdall("evaluate", *LABELLED, "--model", "net.onnx")
+    assert (ran.exit_code, "seem swapped for 002, which" in ran.stderr) == (2, True), ran.output
+
+
 def test_candidate_that_refuses_recordings_fails():
     """Each model may have its own contract."""
     Path("usual.json").write_text(json.dumps(contract()))

@@ -28,7 +28,9 @@ from examples.training.export import export
 from examples.training.features import LOG_MEL
 from examples.training.model import BandPowers, DemoModel, Locator, negative_log_likelihood, received_level
 from examples.training.model_file import INPUTS, MIN_PRESENT, contract
+from heimdall import InputReport, ReadOptions
 from heimdall.errors import CaptureError, HeimdallError
+from heimdall.evaluation.datasets import open_dataset
 from heimdall.inference.model.loading import contract_from
 from heimdall.simulation.fm_voice import fm_voice
 from heimdall.simulation.network import NETWORKS, Network
@@ -137,7 +139,8 @@ def read_batch(network: Network, folder: Path) -> Batch:
     """
     with tempfile.TemporaryDirectory() as scratch:
         features = Path(scratch, "features.npz")
-        write_features(contract_from(contract(network, 1.0)), [folder], features, stderr(), unlabelled=False)
+        dataset = open_dataset([str(folder)], ReadOptions(), None, InputReport())
+        write_features(contract_from(contract(network, 1.0)), dataset, features, stderr(), unlabelled=False)
         with np.load(features) as arrays:
             log_mel, mask, truth = (torch.from_numpy(arrays[name]) for name in (*INPUTS, "target"))
     if truth.isnan().any():

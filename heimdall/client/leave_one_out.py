@@ -11,11 +11,11 @@ from typing import NamedTuple
 from heimdall.client.options import JobOptions
 from heimdall.client.steps.locate import Here
 from heimdall.errors import LocalizationError
-from heimdall.inference.fields.receivers import receiver_id
 from heimdall.inference.model.requirements import rate_faults
 from heimdall.inputs.job.capture import Capture
 from heimdall.inputs.job.channels import with_channels
 from heimdall.inputs.job.transmission import Transmission
+from heimdall.wire.geo import receiver_id
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import LocalizationResult
 

@@ -17,13 +17,13 @@ from heimdall.inference.fields.json_fields import (
     mark_geojson,
 )
 from heimdall.inference.fields.local_positions import add_local_positions
-from heimdall.inference.fields.receivers import receiver_id, receiver_json
+from heimdall.inference.fields.receivers import receiver_json
 from heimdall.inference.fixes import JobIdentity, JobSpec, LocatedItem
 from heimdall.inference.parsing.records import record
 from heimdall.numerics.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.numerics.geo.geojson import FixIdentity, feature_collections, with_candidates
 from heimdall.numerics.geo.local_frame import LocalFrame
-from heimdall.wire.geo import Receiver
+from heimdall.wire.geo import Receiver, receiver_id
 from heimdall.wire.job import JobHeaders
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 from heimdall.wire.warnings import WarningCode

@@ -1,5 +1,6 @@
 """GeoJSON objects used in other messages (RFC 7946)."""
 
+from collections.abc import Sequence
 from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -84,3 +85,8 @@ class Receivers(tuple[Receiver, ...]):  # noqa: SLOT001 - it keeps its hash
         if not self._hash:
             self._hash = super().__hash__()
         return self._hash
+
+
+def receiver_id(receivers: Sequence[Receiver], channel: int) -> str:
+    """Return the id of a channel's receiver. If the job names no receivers, the id is the channel's number."""
+    return receivers[channel].id if receivers else f"channel {channel}"

@@ -14,7 +14,7 @@ from heimdall.inference.contract.receivers import Slots
 from heimdall.inference.parsing.recording import IqCapture, Level
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, centroid, well_placed
 from heimdall.numerics.signal.receiver_features import ReceiverFeatures
-from heimdall.wire.geo import Receiver
+from heimdall.wire.geo import Receiver, receiver_id
 from heimdall.wire.transmitter import Within
 
 Silent = Callable[[Sequence[int]], tuple[int, ...]]
@@ -150,7 +150,7 @@ class RowAssigner:
         channels = [-1] * capacity
         for row, channel in enumerate(kept):
             channels[self._rows[receivers[channel].id] if self._rows else row] = channel
-        ignored = tuple((receivers[c].id if receivers else f"channel {c}", reason) for c, reason in reasons.items())
+        ignored = tuple((receiver_id(receivers, c), reason) for c, reason in reasons.items())
         return self._with_signals(channels, ignored, receivers, kept, silent)
 
     def _with_signals(
@@ -166,7 +166,7 @@ class RowAssigner:
         assert silent is not None, "callers for such a contract have the samples"
         without = silent(kept)
         limit = self._contract.measurement.signal_above_db
-        names = ((receivers[c].id if receivers else f"channel {c}") for c in without)
+        names = (receiver_id(receivers, c) for c in without)
         unheard = tuple((name, f"no signal: its SNR is not above {limit:g} dB") for name in names)
         return ReceiverRows(tuple(channels), ignored + unheard, self._origin(receivers, kept, without), without)
 

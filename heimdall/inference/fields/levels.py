@@ -6,9 +6,8 @@ from typing import Final
 
 from heimdall.inference.features.measurements import ChannelLevel
 from heimdall.inference.fields.json_fields import Json
-from heimdall.inference.fields.receivers import receiver_id
 from heimdall.inference.parsing.recording import Level
-from heimdall.wire.geo import Receiver
+from heimdall.wire.geo import Receiver, receiver_id
 
 _DECIMALS: Final = 2
 """A hundredth of a decibel is finer than any receiver's gain is known."""

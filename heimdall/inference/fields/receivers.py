@@ -1,6 +1,5 @@
 """Encode receivers for JSON results. Positions are cached, because the same receivers recur in many jobs."""
 
-from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any
 
@@ -13,11 +12,6 @@ from heimdall.wire.geo import Receiver
 def geolocation_json(coordinates: tuple[float, ...]) -> orjson.Fragment:
     """Return a pre-encoded GeoJSON Point with these coordinates."""
     return orjson.Fragment(orjson.dumps({"type": "Point", "coordinates": coordinates}))
-
-
-def receiver_id(receivers: Sequence[Receiver], channel: int) -> str:
-    """Return the id of a channel's receiver. If the job names no receivers, the id is the channel's number."""
-    return receivers[channel].id if receivers else f"channel {channel}"
 
 
 def receiver_json(receiver: Receiver) -> dict[str, Any]:

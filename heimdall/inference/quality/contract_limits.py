@@ -13,7 +13,7 @@ from heimdall.inference.quality.evidence import Evidence
 from heimdall.numerics.geo.ellipse import principal_axes
 from heimdall.numerics.geo.receiver_geometry import azimuthal_gap_deg, dilution, unit_vectors
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, count_sites, describe_sites
-from heimdall.wire.geo import Receiver
+from heimdall.wire.geo import Receiver, receiver_id
 from heimdall.wire.warnings import WarningCode, Warnings
 
 NOTHING_TO_CHECK: Final = "detected by three receivers or fewer, which is too few to check the fix for consistency"
@@ -82,7 +82,7 @@ def about_unfamiliar(check: Check, found: Unfamiliarity, receivers: Sequence[Rec
     if found.outlier is None:
         return reason
     channel = rows.occupied[1][found.outlier]
-    name = receivers[channel].id if receivers else f"channel {channel}"
+    name = receiver_id(receivers, channel)
     return f"{reason}; {name} stands out (without this receiver, the score is {found.without_outlier:.3g})"
 
 

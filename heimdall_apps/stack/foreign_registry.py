@@ -10,12 +10,12 @@ from typing import Final, Self
 
 from heimdall.wire.text import printable
 from heimdall_apps.stack.service import READY_TIMEOUT_S, ServiceProcess, read_page
+from heimdall_apps.stack.up_state import URI_VARIABLES
 from worker.operate.health import OBSTACLES
 from worker.rollout.plan import plan_rollout
 from worker.rollout.registry.client import Registry
 from worker.rollout.registry.mlflow_library import sqlite_file
 
-_URI_VARIABLES: Final = ("HEIMDALL_MLFLOW_TRACKING_URI", "MLFLOW_TRACKING_URI")
 _POLL_S: Final = 0.25
 _HASH_DIGITS: Final = 12
 """Enough to tell apart the few registries that one folder ever sees."""
@@ -75,7 +75,7 @@ def wait_for_a_version(worker: ServiceProcess, say: Callable[[str], object]) -> 
 
 def note_on_ignored_registry(environment: Mapping[str, str], own_uri: str) -> str | None:
     """Return a note if the environment names another registry than the one that `heimdall up` serves from."""
-    for variable in _URI_VARIABLES:
+    for variable in URI_VARIABLES:
         if environment.get(variable, own_uri) not in {own_uri, ""}:
             return (
                 f"{variable} names another registry, but `heimdall up` serves from a private one. To serve from "

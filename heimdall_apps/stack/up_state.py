@@ -12,6 +12,9 @@ from typing import Final
 DIRECTORY_VARIABLE: Final = "HEIMDALL_UP_DIR"
 STATE: Final = "state.json"
 LOCK: Final = "lock"
+URI_VARIABLES: Final = ["HEIMDALL_MLFLOW_TRACKING_URI", "MLFLOW_TRACKING_URI"]
+NAME_VARIABLES: Final = ["HEIMDALL_MODEL_NAME", "MLFLOW_MODEL_NAME"]
+"""As for a worker, the first that is set counts. A running `heimdall up` provides the first if the user has not."""
 
 _BROKER: Final = "HEIMDALL_AMQP_URL"
 _BROKER_OPTIONS: Final = ("--amqp-url", "--url", "--amqp")

@@ -10,9 +10,10 @@ from heimdall.client.local import load_here
 from heimdall.client.steps.locate import Backend, Here, Workers
 from heimdall.errors import CaptureError, ModelRejected
 from heimdall.inference.model.addresses import ADDRESS_HELP, CONTRACT_HELP, MLFLOW_SCHEMES, names_builtin
-from heimdall_apps.cli.options.parameters import URI_VARIABLES, option
+from heimdall_apps.cli.options.parameters import option
 from heimdall_apps.cli.options.workers import WorkerOptions
 from heimdall_apps.shadowing import why_worker_is_hidden
+from heimdall_apps.stack.up_state import URI_VARIABLES
 
 MODEL_HELP: Final = f"{ADDRESS_HELP} Implies --local."
 _FOREIGN_VECTORS: Final = (

@@ -23,7 +23,7 @@ from heimdall.inference.builtin import BUILTIN
 from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, check_name, check_tracking_uri
 from heimdall_apps.cli.console.exits import ExitCode, command_app, error_exit
 from heimdall_apps.cli.console.messages import stderr
-from heimdall_apps.cli.options.parameters import NAME_VARIABLES, option
+from heimdall_apps.cli.options.parameters import option
 from heimdall_apps.stack import up_state
 from heimdall_apps.stack.errors import AlreadyRunning, ForeignFolder, LocalStackError
 from heimdall_apps.stack.foreign_registry import ForeignRegistry
@@ -144,7 +144,7 @@ def _foreign_registry(tracking_uri: str | None, name: str | None, model: str | N
     if model is not None:
         reason = "--model would change the roll-out in your MLflow: omit it, and use `heimdall model register`"
         raise error_exit("up", reason, ExitCode.USAGE)
-    name = name or next(filter(None, map(os.environ.get, NAME_VARIABLES)), DEFAULT_NAME)
+    name = name or next(filter(None, map(os.environ.get, up_state.NAME_VARIABLES)), DEFAULT_NAME)
     registry = ForeignRegistry.at(tracking_uri, name)
     try:
         registry.state()

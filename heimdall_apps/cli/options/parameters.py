@@ -1,13 +1,9 @@
 """Options shared by the commands."""
 
 from collections.abc import Callable
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Literal
 
 import typer
-
-URI_VARIABLES: Final = ["HEIMDALL_MLFLOW_TRACKING_URI", "MLFLOW_TRACKING_URI"]
-NAME_VARIABLES: Final = ["HEIMDALL_MODEL_NAME", "MLFLOW_MODEL_NAME"]
-"""As for a worker, the first that is set counts. A running `heimdall up` provides the first if the user has not."""
 
 
 def panel(title: str | None) -> Callable[..., Any]:

@@ -9,7 +9,8 @@ from typing import Annotated, Final
 
 import typer
 
-from heimdall_apps.cli.options.parameters import DEFAULT_URL, NAME_VARIABLES, URI_VARIABLES, Url, option, panel
+from heimdall_apps.cli.options.parameters import DEFAULT_URL, Url, option, panel
+from heimdall_apps.stack.up_state import NAME_VARIABLES, URI_VARIABLES
 from worker.rollout import plan
 
 DEFAULT_TRACKING_URI: Final = "http://127.0.0.1:5000"

@@ -18,7 +18,8 @@ DEFAULT_NAME: Final = plan.DEFAULT_NAME
 DEFAULT_TIMEOUT_S: Final = 60.0
 """Default time to wait for the workers. It exceeds the model validation limit, HEIMDALL_PROOF_TIMEOUT_S."""
 
-_LOGIN_OR_QUERY: Final = re.compile(r"(?<=://)(?!/).*@|\?.*")
+_LOGIN_OR_QUERY: Final = re.compile(r"(?<=://)(?!/)(?:.*\?.*@.*|.*@)|\?.*")
+"""An @ after a ? may be part of a password in either place, so then only the scheme remains."""
 
 _registry: Final = panel("Registry")
 

@@ -418,6 +418,7 @@ def test_commands_read_the_variables_of_mlflow(model, tracking_uri, name, nobody
     ("uri", "shown"),
     [
         ("postgresql://me:p/w@db:5432/mlflow?password=x", "postgresql://db:5432/mlflow"),
+        ("postgresql://db/mlflow?password=a@b", "postgresql://"),
         ("https://me:pw@mlflow.test/base", "https://mlflow.test/base"),
         ("sqlite:////home/me@lab/mlflow.db", "sqlite:////home/me@lab/mlflow.db"),
     ],

@@ -12,7 +12,8 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from heimdall.errors import CaptureError, HeimdallError
-from heimdall.infra.s3.client import S3, S3Client, is_installed
+from heimdall.infra.s3.blocking import BlockingS3Client
+from heimdall.infra.s3.client import S3, is_installed
 from heimdall.infra.s3.failures import S3Error
 from heimdall.infra.whole_files import replace_whole
 from heimdall.wire.claim import Claim
@@ -66,13 +67,13 @@ class ClaimStore:
         return Claim(url=url, size=len(body), sha256=digest)
 
 
-def _s3_client() -> S3Client:
+def _s3_client() -> BlockingS3Client:
     if not is_installed():
         raise CaptureError('s3:// needs the extra s3: in Heimdall\'s folder, run pip install ".[s3]"')
-    return S3Client(_UPLOAD_S)
+    return BlockingS3Client(_UPLOAD_S)
 
 
-def _put_object(s3: S3Client, url: str, body: bytes) -> None:
+def _put_object(s3: BlockingS3Client, url: str, body: bytes) -> None:
     try:
         s3.put(url, body)
     except S3Error as error:

@@ -211,7 +211,7 @@ class ClaimMismatch(JobError):
 
 
 class ClaimUnavailable(JobError):
-    """The external store that holds the job's dataset did not respond in time."""
+    """The external store that holds the job's dataset has failed, or did not respond in time."""
 
     code = ErrorCode.CLAIM_UNAVAILABLE
 

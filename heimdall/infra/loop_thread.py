@@ -51,6 +51,10 @@ class LoopThread:
         finally:
             future.cancel()
 
+    def start(self, coroutine: Coroutine[Any, Any, object]) -> None:
+        """Run a coroutine without waiting for it."""
+        asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+
     def close(self) -> None:
         """Exit all contexts, cancel the remaining tasks and stop the thread. In a forked child, do nothing."""
         if os.getpid() != self._process_id:

@@ -7,7 +7,7 @@ from typing import Final
 
 import structlog
 
-from worker.amqp.protocol.message import Message
+from heimdall.infra.rabbitmq.message import Message
 from worker.amqp.session import AmqpSession
 from worker.batch.plan import BatchPolicy
 from worker.batch.scheduling.batcher import MicroBatcher, ProgressTimes
@@ -108,9 +108,9 @@ class Intake:
         """Discard the waiting jobs whose AMQP session has been lost. The broker will redeliver them."""
         self._claims.forget(self._batcher.withdraw(lambda delivery: not delivery.held))
 
-    def close(self) -> None:
-        """Stop the threads that fetch external datasets."""
-        self._claims.close()
+    async def close(self) -> None:
+        """Close the stores of external datasets."""
+        await self._claims.close()
 
     def _queue(self, delivery: Delivery) -> None:
         if delivery.fetch_time:

@@ -51,8 +51,8 @@ class Store(Protocol):
     async def open(self, url: str) -> Opened:
         """Return a dataset's size, and a way to read it."""
 
-    def close(self) -> None:
-        """Stop the backend's threads."""
+    async def close(self) -> None:
+        """Stop the backend's threads, and close its connections."""
 
 
 def plain_url(url: str) -> str:
@@ -81,7 +81,7 @@ class FileStore:
         size = await asyncio.wrap_future(self._threads[folder].submit(_file_size, url, folder))
         return Opened(size, partial(self._read, url, folder, size))
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Stop the threads."""
         for threads in self._threads.values():
             threads.shutdown(wait=False, cancel_futures=True)
@@ -172,10 +172,11 @@ class S3Store:
             opened = await self._client.open(url)
         except S3Error as error:
             raise _s3_error(url, error) from error
-        return Opened(opened.size, partial(_object_content, url, opened))
+        return opened._replace(read=partial(_object_content, url, opened))
 
-    def close(self) -> None:
-        """Do nothing: the client's threads belong to the process."""
+    async def close(self) -> None:
+        """Close the connections."""
+        await self._client.close()
 
 
 async def _object_content(url: str, opened: Opened) -> memoryview:
@@ -267,10 +268,10 @@ class ClaimStores:
             )
         return self.stores[scheme]
 
-    def close(self) -> None:
-        """Stop the threads of the backends."""
+    async def close(self) -> None:
+        """Stop the backends' threads, and close their connections."""
         for store in self.stores.values():
-            store.close()
+            await store.close()
 
 
 def _of_user(prefixes: Sequence[str], user: str | None) -> tuple[str, ...]:

@@ -119,9 +119,9 @@ class Claims:
             task.cancel()
         return withdrawn
 
-    def close(self) -> None:
-        """Stop the threads that fetch external datasets."""
-        self._stores.close()
+    async def close(self) -> None:
+        """Close the stores of external datasets."""
+        await self._stores.close()
 
     def forget(self, deliveries: Iterable[Delivery]) -> None:
         """Release the memory reserved for these jobs' datasets, once the worker is done with the jobs."""

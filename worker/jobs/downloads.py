@@ -48,9 +48,10 @@ class Download:
                 raise
             self.content = error.detach_traceback()
             return
+        self._opened = opened
         if self.size not in (None, opened.size):
             raise self._mismatch()
-        self.size, self._opened = opened.size, opened
+        self.size = opened.size
 
     async def read(self) -> None:
         """Read and verify the file, after requesting it if it is not open."""
@@ -65,7 +66,9 @@ class Download:
 
     def hang_up(self) -> None:
         """End the request, if its content has not been read."""
-        self._opened = None
+        if self._opened is not None:
+            self._opened.close()
+            self._opened = None
 
     async def _has_claimed_digest(self, content: memoryview) -> bool:
         claimed = self.claim.sha256

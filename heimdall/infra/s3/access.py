@@ -1,16 +1,13 @@
-"""Open a bucket with obstore, at the address and with the credentials that boto3 would use.
+"""Find out from boto3 how to reach a bucket: its address, region, credentials, proxy and certificate authority.
 
-obstore itself knows neither profiles nor `credential_process`, and reads some variables differently. So every setting
-is taken from boto3. Importing this module is slow, and its functions block.
+Importing this module is slow, and its functions block.
 """
 
 import os
-from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+import ssl
+from dataclasses import dataclass
 from pathlib import Path
-from threading import Thread
-from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
-from urllib.parse import urlsplit
+from typing import Any, Final, NoReturn, cast
 
 import boto3
 import botocore.session
@@ -18,54 +15,59 @@ from botocore.config import Config
 from botocore.credentials import RefreshableCredentials
 from botocore.exceptions import NoCredentialsError
 from botocore.httpsession import get_cert_path
-from botocore.utils import get_environ_proxies
-from obstore.store import S3Store
+from botocore.utils import S3ExpressIdentityCache, get_environ_proxies
+from yarl import URL
 
-from heimdall.infra.s3.failures import DEAD_END
-
-if TYPE_CHECKING:
-    from obstore.store import ClientConfig, S3Credential
+from heimdall.infra.s3.credentials import Credentials
+from heimdall.infra.s3.signature import EXPRESS, Signer
 
 CONNECT_TIMEOUT_S: Final = 5.0
-ATTEMPTS: Final = 3
-_NO_TIMEOUT: Final = timedelta(days=1)
-"""Stands in for no limit on a whole request. A download that makes progress is ended only by its caller."""
-_IDLE: Final = timedelta(seconds=15)
-"""How long an unused connection is kept. Amazon S3 closes one after about 20 s."""
-_CREDENTIALS_KEPT: Final = timedelta(seconds=1)
-"""How long obstore uses credentials before it asks boto3 again. boto3 caches them, and knows when they expire."""
-_LAST_MOMENT_S: Final = 60
-"""Time before their expiry from which credentials are no longer used, so that requests wait for new ones."""
+_ATTEMPTS: Final = 3
 _KEY: Final = "key"
-_EXPRESS_SUFFIX: Final = "--x-s3"
 
 
-def open_bucket(bucket: str, patience_s: float, region: str | None = None) -> S3Store:
-    """Return obstore's client of a bucket. No request is sent to the bucket.
+@dataclass(frozen=True, slots=True)
+class Access:
+    """All that a request to a bucket needs.
+
+    Attributes:
+        url: the address below which its objects lie.
+        tls: how to verify the store. It is aiohttp's default, True, if the address has no TLS.
+        sends_checksums: whether uploads have a checksum. Some stores refuse that, and others demand it.
+    """
+
+    url: URL
+    signer: Signer
+    credentials: Credentials
+    tls: ssl.SSLContext | bool
+    proxy: str | None
+    sends_checksums: bool
+
+
+def find_access(bucket: str, region: str | None = None) -> Access:
+    """Return the settings that boto3 would use for a bucket.
 
     Args:
-        patience_s: how long to wait for a reply, and for each further piece of it.
         region: replaces the configured region.
 
     Raises:
         Exception: boto3's error, if its settings are wrong or it has no credentials.
     """
     session = botocore.session.get_session()
-    credentials = _Credentials(session)
-    url, signing_region = _address(_boto_client(session, region), bucket)
-    # obstore lets AWS_ENDPOINT_URL_S3 override `endpoint`, unless it is given under that name too.
-    config: Any = {"endpoint": url, "aws_endpoint_url_s3": url, "region": signing_region}
-    # Some stores refuse checksums, and others demand them.
-    if os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() == "when_supported":
-        config["checksum_algorithm"] = "SHA256"
-    return S3Store(
-        bucket,
-        config=config,
-        virtual_hosted_style_request=True,  # The URL names the bucket already, in its host or in its path.
-        s3_express=bucket.endswith(_EXPRESS_SUFFIX),
-        credential_provider=credentials,
-        client_options=_connection_options(session, url, patience_s),
-        retry_config={"max_retries": ATTEMPTS - 1},
+    if (source := session.get_credentials()) is None:
+        raise NoCredentialsError
+    client = _boto_client(session, region)
+    url, signer = _address(client, bucket)
+    if signer.service == EXPRESS:  # Such a bucket issues credentials of its own.
+        source = S3ExpressIdentityCache(client, RefreshableCredentials).get_credentials(bucket)
+    proxy = get_environ_proxies(str(url)).get(url.scheme)
+    return Access(
+        url,
+        signer,
+        Credentials(source),
+        tls=_tls_context(session) if url.scheme == "https" else True,
+        proxy=f"http://{proxy}" if proxy and "://" not in proxy else proxy or None,
+        sends_checksums=os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() == "when_supported",
     )
 
 
@@ -85,42 +87,9 @@ def region_of(bucket: str) -> str | None:
     return None
 
 
-class _Credentials:
-    """Hands boto3's credentials to obstore. All requests wait for each call, so a renewal runs in the background."""
-
-    refresh_threshold = timedelta(0)
-    """How long before their expiry obstore asks for new ones."""
-
-    def __init__(self, session: Any) -> None:
-        self._credentials = session.get_credentials()
-        if self._credentials is None:
-            raise NoCredentialsError
-        self._current = self._credentials.get_frozen_credentials()  # A role is assumed at the first use.
-        self._renewal: Thread | None = None
-
-    def __call__(self) -> S3Credential:
-        if isinstance(self._credentials, RefreshableCredentials) and self._credentials.refresh_needed():
-            if self._credentials.refresh_needed(_LAST_MOMENT_S):
-                self._current = self._credentials.get_frozen_credentials()
-            elif self._renewal is None or not self._renewal.is_alive():
-                self._renewal = Thread(target=self._renew_early, name="aws-credentials", daemon=True)
-                self._renewal.start()
-        current = self._current
-        return {
-            "access_key_id": current.access_key,
-            "secret_access_key": current.secret_key,
-            "token": current.token,
-            "expires_at": datetime.now(UTC) + _CREDENTIALS_KEPT,
-        }
-
-    def _renew_early(self) -> None:
-        with suppress(Exception):  # boto3 has logged it, and the next call tries again.
-            self._current = self._credentials.get_frozen_credentials()
-
-
 def _boto_client(session: Any, region: str | None) -> Any:
     config = Config(
-        connect_timeout=CONNECT_TIMEOUT_S, read_timeout=CONNECT_TIMEOUT_S, retries={"total_max_attempts": ATTEMPTS}
+        connect_timeout=CONNECT_TIMEOUT_S, read_timeout=CONNECT_TIMEOUT_S, retries={"total_max_attempts": _ATTEMPTS}
     )
     return boto3.Session(botocore_session=session).client("s3", region_name=region, config=config)
 
@@ -129,8 +98,8 @@ class _Intercepted(Exception):
     """Stops a call of boto3 from one of its events. Its argument is what the event has shown."""
 
 
-def _address(client: Any, bucket: str) -> tuple[str, str]:
-    """Return the URL at which boto3 would look for a bucket's objects, and the region for which it would sign."""
+def _address(client: Any, bucket: str) -> tuple[URL, Signer]:
+    """Return the URL at which boto3 would look for a bucket's objects, and how it would sign. Nothing is sent."""
 
     def stop(params: dict[str, Any], **_: Any) -> NoReturn:
         raise _Intercepted(params)
@@ -140,24 +109,17 @@ def _address(client: Any, bucket: str) -> tuple[str, str]:
         client.get_object(Bucket=bucket, Key=_KEY)
     except _Intercepted as intercepted:
         (request,) = intercepted.args
-    region = request["context"].get("signing", {}).get("region") or client.meta.region_name
-    return request["url"].removesuffix(f"/{_KEY}"), region
+    signing = request["context"].get("signing", {})
+    signer = Signer(signing.get("region") or client.meta.region_name, signing.get("signing_name", "s3"))
+    return URL(request["url"].removesuffix(f"/{_KEY}"), encoded=True), signer
 
 
-def _connection_options(session: Any, url: str, patience_s: float) -> ClientConfig:
-    scheme = urlsplit(url).scheme
-    options: ClientConfig = {
-        "allow_http": scheme == "http",
-        "connect_timeout": timedelta(seconds=CONNECT_TIMEOUT_S),
-        "read_timeout": timedelta(seconds=patience_s),
-        "timeout": _NO_TIMEOUT,
-        "pool_idle_timeout": _IDLE,
-    }
-    if scheme == "https":
-        bundle = session.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE") or get_cert_path(True)
-        options["root_certificate"] = Path(bundle).expanduser().read_bytes()
-    if proxy := get_environ_proxies(url).get(scheme):
-        options["proxy_url"] = proxy if "://" in proxy else f"http://{proxy}"
-    else:  # Without a proxy, obstore would read the variables itself, and follow a redirect with the session token.
-        options |= {"proxy_url": f"http://{DEAD_END}", "proxy_excludes": urlsplit(url).hostname or ""}
-    return options
+def _tls_context(session: Any) -> ssl.SSLContext:
+    named = session.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE") or get_cert_path(True)
+    bundle = Path(named).expanduser()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # Python's default is stricter than boto3 with home-made ones.
+    if bundle.is_dir():
+        context.load_verify_locations(capath=bundle)
+    else:
+        context.load_verify_locations(cafile=bundle)
+    return context

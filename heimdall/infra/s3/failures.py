@@ -1,40 +1,21 @@
 """Say why a request to S3 failed, without quoting the store's reply, which may repeat keys and session tokens."""
 
 import re
+from http import HTTPStatus
 from typing import Final, Self
 
-DEAD_END: Final = "127.0.0.1:0"
-"""An address at which nothing can listen. Redirects to other hosts are sent there."""
-_STATUS: Final = re.compile(r"non-2xx status code: (\d{3})")
-_CODE: Final = re.compile(r"<Code>([\w.]{1,64})</Code>")
-_REGION: Final = re.compile(r"<Region>([\w-]{1,64})</Region>")
-_REDIRECTED: Final = "it redirects the request, as to a bucket in another region"
-_NOT_ASCII: Final = "the object's metadata or headers are not ASCII: store it with percent-encoded ones"
-_WRONG_REGION: Final = frozenset({"AuthorizationHeaderMalformed", "IllegalLocationConstraintException"})
+_CODE: Final = re.compile(rb"<Code>([\w.]{1,64})</Code>")
+_REGION: Final = re.compile(rb"<Region>([\w-]{1,64})</Region>")
+_REDIRECTED: Final = "Redirect"
+"""Stands in for the code of any redirect."""
+_WRONG_REGION: Final = frozenset({_REDIRECTED, "AuthorizationHeaderMalformed", "IllegalLocationConstraintException"})
 _NOT_THERE: Final = frozenset({"NoSuchKey", "NoSuchBucket", "AccessDenied"})
 """S3 error codes that are treated as a missing object.
 
 S3 denies access to a missing key if the user lacks permission to list the bucket. A status without a code comes from
 something else, such as a proxy, and says nothing about the object.
 """
-_CAUSES: Final = {
-    "BareRedirect": _REDIRECTED,
-    DEAD_END: _REDIRECTED,
-    "contained non UTF-8 characters": _NOT_ASCII,
-    "InvalidLastModified": "its header Last-Modified is not an HTTP date",
-    "NoContentRange": "its reply broke off, and could not be resumed",
-    "MissingContentLength": "its reply has no Content-Length: check whether a proxy compresses or re-encodes replies",
-    "CaUsedAsEndEntity": "its certificate is that of an authority (CA:TRUE): give it a server's certificate",
-    "UnknownIssuer": "its certificate is from an unknown authority: name that authority's file in AWS_CA_BUNDLE",
-    "NotValidForName": "its certificate is for another name",
-    "InvalidCertificate": "its certificate is not valid",
-    "Tunnel": "the proxy did not connect to it",
-    "dns error": "its name was not found",
-    "ConnectionRefused": "the connection was refused",
-    "TimedOut": "it did not answer in time",
-    "HttpError": "the connection failed",
-}
-"""What obstore's report of a request without a usable reply may contain, and what that means. The first match wins."""
+_BUSY: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
 
 
 class S3Error(Exception):
@@ -44,25 +25,35 @@ class S3Error(Exception):
         code: S3's error code, such as `NoSuchKey`. It is None if the reply did not come from S3, or if none came.
         region: the bucket's region, if the reply names it.
         private: more about the cause, only for whoever runs the program.
+        is_passing: whether another attempt may succeed.
     """
 
-    def __init__(self, message: str, *, code: str | None = None, region: str | None = None, private: str = "") -> None:
+    def __init__(
+        self,
+        message: str,
+        *,
+        code: str | None = None,
+        region: str | None = None,
+        private: str = "",
+        is_passing: bool = False,
+    ) -> None:
         super().__init__(message)
         self.code = code
         self.region = region
         self.private = private
+        self.is_passing = is_passing
 
     @classmethod
-    def of_request(cls, error: Exception, key: str) -> Self:
-        """Interpret an error of obstore, which has its status and its causes only as text."""
-        # The key is removed, because whoever chose it could make it look like a reply.
-        report = re.sub(rf'(?:location|path:?) "?{re.escape(key)}"?(?=[ :,])', "", str(error))
-        if status := _STATUS.search(report):
-            code, region = (found[1] if (found := each.search(report)) else None for each in (_CODE, _REGION))
+    def of_refusal(cls, status: int, region: str | None, text: bytes) -> Self:
+        """Interpret a reply that is no success, from its status, the region in its headers, and its text."""
+        code, named = (found[1].decode() if (found := each.search(text)) else None for each in (_CODE, _REGION))
+        if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
+            message, code = "it redirects the request, as to a bucket in another region", _REDIRECTED
+        else:
             origin = code or "without an S3 error code: check the store's address, and any proxy before it"
-            return cls(f"HTTP {status[1]} {origin}", code=code, region=region)
-        cause = next((meaning for sign, meaning in _CAUSES.items() if sign in report), type(error).__name__)
-        return cls(cause, private=report.partition("\n")[0])
+            message = f"HTTP {status} {origin}"
+        is_passing = status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _BUSY or code == "RequestTimeout"
+        return cls(message, code=code, region=region or named, is_passing=is_passing)
 
     @classmethod
     def of_settings(cls, error: Exception) -> Self:
@@ -77,7 +68,7 @@ class S3Error(Exception):
     @property
     def is_wrong_region(self) -> bool:
         """Whether the request may succeed in the bucket's own region."""
-        return self.code in _WRONG_REGION or str(self) == _REDIRECTED
+        return self.code in _WRONG_REGION
 
     @property
     def in_full(self) -> str:

@@ -17,6 +17,7 @@ from heimdall.inference.builtin import BUILTIN
 from heimdall_apps.cli.commands.doctor.service.host import examine_claims
 from tests.support.checkout import ROOT
 from tests.support.metrics import value
+from tests.support.processes import of_each
 from tests.support.scripted_store import use_only
 from tests.support.seaweed import BUCKET, Seaweed, seaweed
 from tests.support.stack import fresh_database, fresh_vhost
@@ -85,8 +86,8 @@ async def test_both_processes_locate_files_from_the_store(site, store, scene):
         answers = await asyncio.gather(*(jobs.locate(**job) for _ in range(8)))
         assert [answer.json.get("position") for answer in answers] == [pytest.approx(expected, abs=1e-6)] * 8
         port = int(store.url.rpartition(":")[2])
-        processes = psutil.Process(worker.pid).children()
-        return sum(any(link.raddr[1:] == (port,) for link in each.net_connections()) for each in processes) == 2
+        sockets = of_each(psutil.Process(worker.pid).children(), psutil.Process.net_connections)
+        return sum(any(link.raddr[1:] == (port,) for link in links) for links in sockets.values()) == 2
 
     async with publisher(site.amqp_url) as jobs:
         expected = (await jobs.locate(samples.T.tobytes(), sigmf=job["sigmf"])).json["position"]

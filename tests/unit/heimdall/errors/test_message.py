@@ -119,7 +119,6 @@ def test_library_spells_out_no_flag():
         ("client/steps/read.py", "--arrivals"),
         ("client/steps/read.py", "--each-capture"),
         ("client/steps/read.py", "--job-id"),
-        ("infra/s3/access.py", "--x-s"),  # No flag, but the end of the name of an S3 Express bucket.
     }
 
 

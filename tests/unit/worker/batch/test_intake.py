@@ -82,7 +82,7 @@ async def desk():
     """Create an `Intake` with fake dependencies."""
     made = Desk()
     yield made
-    made.intake.close()
+    await made.intake.close()
 
 
 @pytest.mark.parametrize(

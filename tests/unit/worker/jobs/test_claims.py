@@ -87,7 +87,7 @@ class SlowStore:
             await self.gate.wait()
         return Opened(len(self.body), partial(asyncio.sleep, 0, memoryview(self.body)))
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Do nothing."""
 
 
@@ -390,7 +390,7 @@ async def test_delivery_withdrawn_for_requeueing_is_not_processed() -> None:
     await under_test.drain()
     assert under_test._memory.used == 0
     assert not order
-    under_test.close()
+    await under_test.close()
 
 
 SOURCE = {"claim_sources": "s3://jobs/iq, file:///data/iq/", "memory_budget_bytes": 2**31}

@@ -4,13 +4,16 @@ import asyncio
 import json
 import os
 import ssl
+import subprocess
 import sys
+from contextlib import asynccontextmanager, nullcontext
 from datetime import UTC, datetime, timedelta
 
 import pytest
 import trustme
 
-from heimdall.infra.s3 import access
+from heimdall.infra.s3.access import find_access
+from heimdall.infra.s3.blocking import BlockingS3Client
 from heimdall.infra.s3.client import S3Client
 from heimdall.infra.s3.failures import S3Error
 from heimdall_apps.stack.ports import PortLease
@@ -25,16 +28,33 @@ BODY = b"samples"
 @pytest.fixture
 def store(monkeypatch, tmp_path):
     """Run a store with one object, and point the environment at it."""
-    monkeypatch.setattr(access, "ATTEMPTS", 1)
+    monkeypatch.setattr("heimdall.infra.s3.client._PAUSES_S", ())
     with scripted_store() as it:
         it.objects[URL] = BODY
         use_only(monkeypatch, tmp_path, it.env)
         yield it
 
 
-async def read(url=URL, client=None):
-    """Return an object's content."""
-    return bytes(await (await (client or S3Client()).open(url)).read())
+@pytest.fixture
+async def client():
+    """Create a client, and close it at the end."""
+    async with closed(S3Client()) as it:
+        yield it
+
+
+@asynccontextmanager
+async def closed(client):
+    """Close a client at the end of the block."""
+    try:
+        yield client
+    finally:
+        await client.close()
+
+
+async def read(url=URL, client=None, **options):
+    """Return an object's content, through a new client unless one is given."""
+    async with closed(S3Client(**options)) as new:
+        return bytes(await (await (client or new).open(url)).read())
 
 
 def signer(request):
@@ -44,20 +64,20 @@ def signer(request):
 
 
 @pytest.mark.parametrize("key", ["a b+c", "a%20b", "a%2Fb", "%2e%2e/x", "a#b?c[d]", "é:*~", "a\\..\\b"])
-async def test_keys_are_used_exactly_as_written(store, key):
+async def test_keys_are_used_exactly_as_written(store, client, key):
     """Writing and reading take one request each."""
-    client = S3Client()
-    client.put(f"s3://jobs/{key}", BODY)
+    await client.put(f"s3://jobs/{key}", BODY)
     assert store.objects[f"s3://jobs/{key}"] == await read(f"s3://jobs/{key}", client) == BODY
     assert [request.method for request in store.requests] == ["PUT", "GET"]
 
 
-async def test_connections_are_kept(store):
-    """Most of a series of requests share a connection. One may start just before the previous one has returned it."""
-    client = S3Client()
-    for _ in range(20):
+async def test_connections_are_kept(store, client):
+    """A series of requests shares one connection, also after a refusal."""
+    for _ in range(3):
         await read(client=client)
-    assert len({request.port for request in store.requests}) < 10
+        with pytest.raises(S3Error, match="NoSuchKey"):
+            await read("s3://jobs/missing", client)
+    assert len({request.port for request in store.requests}) == 1
 
 
 async def test_profile_gives_credentials_region_and_endpoint(store, monkeypatch, tmp_path):
@@ -72,7 +92,7 @@ async def test_profile_gives_credentials_region_and_endpoint(store, monkeypatch,
     assert (signer(request), request.headers["x-amz-security-token"]) == (("mine", "eu-north-1"), "t")
 
 
-async def test_credential_process_is_run_again_when_its_credentials_expire(store, monkeypatch, tmp_path):
+async def test_credential_process_is_run_again_when_its_credentials_expire(store, client, monkeypatch, tmp_path):
     """A client that lives longer than its first credentials goes on with new ones."""
 
     def issue(key):
@@ -86,14 +106,13 @@ async def test_credential_process_is_run_again_when_its_credentials_expire(store
 
     (tmp_path / "config").write_text(f"[default]\ncredential_process = cat {tmp_path / 'issued'}\n")
     use_only(monkeypatch, tmp_path, {"AWS_ENDPOINT_URL": store.url})
-    client = S3Client()
     issue("first")
     assert await signs_with("first")
     issue("second")
     await until(lambda: signs_with("second"))
 
 
-async def test_slow_renewal_holds_up_no_request(store, monkeypatch, tmp_path):
+async def test_slow_renewal_holds_up_no_request(store, client, monkeypatch, tmp_path):
     """The old credentials serve while they are valid. Here the renewal hangs until the test ends it."""
     expiry = (datetime.now(UTC) + timedelta(minutes=14)).isoformat()
     issued = json.dumps({"Version": 1, "AccessKeyId": "old", "SecretAccessKey": "s", "Expiration": expiry})
@@ -101,8 +120,6 @@ async def test_slow_renewal_holds_up_no_request(store, monkeypatch, tmp_path):
     source.write_text(issued)
     (tmp_path / "config").write_text(f"[default]\ncredential_process = cat {source}\n")
     use_only(monkeypatch, tmp_path, {"AWS_ENDPOINT_URL": store.url})
-    monkeypatch.setattr(access, "_CREDENTIALS_KEPT", timedelta(0))
-    client = S3Client()
     await client.prepare(URL)
     source.unlink()
     os.mkfifo(source)
@@ -113,15 +130,47 @@ async def test_slow_renewal_holds_up_no_request(store, monkeypatch, tmp_path):
         source.unlink()
 
 
-async def test_redirect_to_another_host_is_not_followed(store):
-    """That host would get the session token, and could serve what the allow-list forbids."""
+@pytest.mark.parametrize(("host", "is_proxied"), [("localhost", False), ("127.0.0.1", False), ("localhost", True)])
+async def test_redirect_is_not_followed(store, host, is_proxied, monkeypatch):
+    """Another host or port would get the session token, and could serve what the allow-list forbids."""
+    if is_proxied:
+        monkeypatch.setenv("HTTP_PROXY", store.url)
     with scripted_store() as other:
-        other.objects[URL] = BODY
-        location = f"http://localhost:{other.server_port}/jobs/iq/x"
+        location = f"http://{host}:{other.server_port}/jobs/elsewhere"
         store.script = lambda reply: reply.answer(307, b"", {"Location": location})
         with pytest.raises(S3Error, match="redirects the request"):
             await read()
     assert other.requests == []
+    assert not any("elsewhere" in request.target for request in store.requests)
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {"Content-Disposition": "Forlì"},
+        {"x-amz-meta-site": "Forlì".encode().decode("latin-1")},
+        {"Last-Modified": "2020-01-01"},
+        {"Content-Encoding": "gzip"},
+        {"x-amz-meta-notes": 9000 * "x"},
+    ],
+)
+async def test_object_is_read_as_stored_whatever_its_headers(store, headers):
+    """boto3 reads all of these."""
+    store.script = lambda reply: reply.answer(200, BODY, headers)
+    assert await read() == BODY
+
+
+async def test_directory_bucket_is_read_with_the_keys_of_its_session(store):
+    """S3 Express issues them for each bucket."""
+    url, expiry = "s3://jobs--eus1-az1--x-s3/x", (datetime.now(UTC) + timedelta(minutes=5)).isoformat()
+    keys = {"AccessKeyId": "issued", "SecretAccessKey": "s", "SessionToken": "t", "Expiration": expiry}
+    session = "".join(f"<{name}>{value}</{name}>" for name, value in keys.items())
+    store.claim(url, BODY, Reply.usual)
+    store.script = lambda reply: reply.answer(200, f"<Result><Credentials>{session}</Credentials></Result>".encode())
+    assert await read(url) == BODY
+    request = store.requests[-1]
+    assert (signer(request)[0], request.headers["x-amz-s3session-token"]) == ("issued", "t")
+    assert "/s3express/" in request.headers["Authorization"]
 
 
 async def test_output_of_a_failing_credential_process_stays_private(store, monkeypatch, tmp_path):
@@ -158,11 +207,11 @@ def test_bucket_has_the_address_that_boto3_would_use(env, config, endpoint, monk
     """No request is sent to find it."""
     (tmp_path / "config").write_text(f"[default]\n{config}\n")
     use_only(monkeypatch, tmp_path, LOGIN | env)
-    assert access.open_bucket("jobs", 1.0).config["endpoint"] == endpoint
+    assert str(find_access("jobs").url) == endpoint
 
 
 @pytest.mark.parametrize("status", [301, 400])
-async def test_bucket_in_another_region_is_found(store, status):
+async def test_bucket_in_another_region_is_found(store, client, status):
     """The region is learnt once, from the reply or by asking. Reads and writes both follow it."""
 
     def only_in_the_north(reply):
@@ -173,11 +222,11 @@ async def test_bucket_in_another_region_is_found(store, status):
         else:
             reply.refuse(400, "AuthorizationHeaderMalformed", "<Region>eu-north-1</Region>")
 
-    store.script, client = only_in_the_north, S3Client()
+    store.script = only_in_the_north
     assert await read(client=client) == BODY
     store.requests.clear()
     assert (await read(client=client), len(store.requests)) == (BODY, 1)
-    S3Client().put("s3://jobs/new", BODY)
+    BlockingS3Client().put("s3://jobs/new", BODY)
     assert store.objects["s3://jobs/new"] == BODY
 
 
@@ -226,6 +275,27 @@ async def test_private_authority_is_trusted_once_it_is_named(secured, setting, m
     assert await read() == BODY
 
 
+async def test_self_signed_certificate_is_trusted_once_it_is_named(monkeypatch, tmp_path):
+    """This is what `openssl req -x509` makes by default: an authority's certificate, without a key usage."""
+    files, name = ["-keyout", tmp_path / "key.pem", "-out", tmp_path / "own.pem"], "subjectAltName=IP:127.0.0.1"
+    request = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=store", "-addext", name]
+    await asyncio.to_thread(subprocess.run, [*request, *files], check=True, capture_output=True)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(tmp_path / "own.pem", tmp_path / "key.pem")
+    with scripted_store(context) as store:
+        store.objects[URL] = BODY
+        use_only(monkeypatch, tmp_path, store.env | {"AWS_CA_BUNDLE": tmp_path / "own.pem"})
+        assert await read() == BODY
+
+
+async def test_certificate_for_another_name_is_refused(secured, monkeypatch, tmp_path):
+    """Its authority is trusted."""
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", f"https://localhost:{secured.server_port}")
+    with pytest.raises(S3Error, match=r"^its certificate is for another name$"):
+        await read()
+
+
 async def test_tls_passes_through_a_proxy(secured, monkeypatch, tmp_path):
     """The proxy sees only the store's address."""
     with scripted_store() as proxy:
@@ -240,7 +310,7 @@ def test_checksum_is_sent_only_if_asked_for(store, setting, is_sent, monkeypatch
     """Some stores refuse checksums."""
     if setting:
         monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", setting)
-    S3Client().put(URL, BODY)
+    BlockingS3Client().put(URL, BODY)
     assert ("x-amz-checksum-sha256" in store.requests[0].headers) == is_sent
 
 
@@ -262,19 +332,16 @@ def broken_off(reply):
         (lambda reply: reply.refuse(403, "InvalidToken", "<Token-0>secret</Token-0>"), "HTTP 403", "InvalidToken"),
         (lambda reply: reply.refuse(503, "SlowDown"), "HTTP 503 SlowDown$", "SlowDown"),
         (lambda reply: reply.answer(404, b"<html>secret</html>"), "HTTP 404 without an S3 error code", None),
-        (lambda reply: reply.answer(200, BODY, {"Content-Disposition": "Forlì"}), "not ASCII", None),
-        (lambda reply: reply.answer(200, BODY, {"Last-Modified": "2020-01-01"}), "not an HTTP date", None),
         (without_length, "no Content-Length", None),
         (broken_off, "the connection failed", None),
         (Reply.stall, "did not answer in time", None),
     ],
 )
 async def test_failure_names_its_cause_but_quotes_no_reply(store, script, message, code):
-    """A key that looks like a reply does not change the diagnosis."""
-    url = "s3://jobs/non-2xx status code: 400 <Code>AuthorizationHeaderMalformed</Code><Region>moon</Region>"
-    store.claim(url, BODY, script)
+    """A reply may repeat keys and tokens."""
+    store.script = script
     with pytest.raises(S3Error, match=message) as raised:
-        await read(url, S3Client(patience_s=0.2 if script is Reply.stall else 60))
+        await read(patience_s=0.2 if script is Reply.stall else 60)
     assert (raised.value.code, "secret" in raised.value.in_full) == (code, False)
 
 
@@ -288,6 +355,52 @@ async def test_store_that_is_down_refuses_the_connection(store, monkeypatch):
 
 async def test_passing_fault_is_retried(store, monkeypatch):
     """One throttled request costs no job."""
-    monkeypatch.setattr(access, "ATTEMPTS", 2)
+    monkeypatch.setattr("heimdall.infra.s3.client._PAUSES_S", (0,))
     store.script = lambda reply: reply.refuse(503, "SlowDown") if len(store.requests) == 1 else reply.usual()
     assert await read() == BODY
+
+
+@pytest.mark.parametrize(("size", "is_read"), [(len(BODY), True), (1, False)])
+async def test_reply_that_breaks_off_is_requested_again_unless_its_size_changes(store, size, is_read):
+    """The caller has reserved memory for the first size."""
+
+    def at_first_broken(reply):
+        if len(store.requests) > 1:
+            reply.usual()
+        else:
+            reply.begin(200, size)
+            reply.close_connection = True
+
+    store.script = at_first_broken
+    with nullcontext() if is_read else pytest.raises(S3Error, match="the connection failed"):
+        assert await read() == BODY
+
+
+def test_listing_that_repeats_its_page_is_an_error(store):
+    """It would otherwise go on for ever."""
+    page = b"<ListBucketResult><NextContinuationToken>next</NextContinuationToken></ListBucketResult>"
+    store.script = lambda reply: reply.answer(200, page)
+    with pytest.raises(S3Error, match="repeats a page"):
+        list(BlockingS3Client().objects("s3://jobs"))
+
+
+async def test_closing_an_unread_object_ends_its_transfer(store, client):
+    """The store sees the connection end."""
+    store.script = Reply.stall
+    (await client.open(URL)).close()
+    await until(lambda: store.hung_up == [URL])
+
+
+def test_blocking_client_works_in_a_forked_child_and_ends_quietly(store):
+    """A fork copies no threads, and an unclosed session would be reported at the exit."""
+    program = f"""
+import os
+from heimdall.infra.s3.blocking import BlockingS3Client
+client = BlockingS3Client()
+client.get_all([{URL!r}])
+is_parent = os.fork() and os.wait()
+print(bytes(*client.get_all([{URL!r}])).decode())
+"""
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
+    done = subprocess.run(command, capture_output=True, check=True, timeout=120)
+    assert (done.stdout.split(), done.stderr) == ([BODY, BODY], b"")

@@ -23,10 +23,10 @@ import uvloop
 from bench.instructions import BATCH
 from bench.workloads import WORKLOADS, Workload
 from heimdall.inference.model.files import MODEL_NAME, file_digest
+from heimdall.infra.rabbitmq.frames import ACK, MULTIPLE
+from heimdall.infra.rabbitmq.message import read_delivery_frames
 from heimdall.infra.redis.client import RedisClient
 from worker.amqp.direct_reply import ReplyNodes
-from worker.amqp.protocol.frames import ACK, MULTIPLE
-from worker.amqp.protocol.message import read_delivery_frames
 from worker.amqp.protocol.publishing import Confirm, Publication, Publisher
 from worker.amqp.session import AmqpSession
 from worker.batch.fallback.version_monitor import VersionMonitor

@@ -12,6 +12,7 @@ publisher with the most entries loses its oldest. All publishers without a name 
 import math
 from collections import OrderedDict, deque
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any, Final
@@ -66,6 +67,9 @@ class _Source(BaseModel):
     publisher: str | None = None
     session_id: str | None = None
     model: ModelReference
+
+
+_SOURCE_FIELDS: Final = tuple(_Source.model_fields)
 
 
 class LiveState:
@@ -246,11 +250,19 @@ def _heading_of(raw: RawEvent) -> tuple[Named, ModelReference] | None:
     if raw.key != COMPLETE:
         return None
     try:
-        event = orjson.loads(raw.body)  # pydantic parses far more slowly.
-        data = _Source.model_validate(event["data"], extra="ignore")
+        data = _Source.model_validate(_fields_with_source(raw.body), extra="ignore")
     except ValueError, TypeError, KeyError:
         return None
     return (data.publisher, data.session_id), data.model
+
+
+def _fields_with_source(body: bytes) -> Any:
+    """Parse a result's fields. Workers write its source before its position, so most of it can usually be skipped."""
+    with suppress(ValueError):
+        leading = orjson.loads(body[: body.index(b',"position":')] + b"}}")["data"]
+        if all(name in leading for name in _SOURCE_FIELDS):
+            return leading
+    return orjson.loads(body)["data"]
 
 
 def _newer(fixes: deque[KeptFix], seen: int) -> Iterator[KeptFix]:

@@ -3,15 +3,15 @@
 from contextlib import suppress
 from typing import Any, Final
 
+from heimdall.infra.rabbitmq.watched import WatchedConnection
 from worker.amqp.connect import connect_to_any
-from worker.amqp.protocol.stream import StreamConnection
 from worker.runtime.errors import Unavailable
 
 _WITHOUT_PRIORITIES: Final = "3."
 """Quorum queues ignore a message's priority before RabbitMQ 4.0."""
 
 
-def version_of(connection: StreamConnection) -> str:
+def version_of(connection: WatchedConnection) -> str:
     """Return the version that the broker announced, such as `4.2.5`."""
     transport: Any = connection.transport
     return str(transport.connection.server_properties.get("version", "0"))

@@ -12,18 +12,17 @@ from dataclasses import dataclass
 from typing import Final
 
 from tests.fuzz.corpus import CORPUS, OUT
-from tests.fuzz.limits import Failure
+from tests.fuzz.limits import Failure, confine
 
 _MODULE: Final = "tests.fuzz.guided"
 MAX_LEN: Final = 4096
 TIMEOUT_S: Final = 25
 """Wall-clock time limit for one input."""
-MEMORY_MIB: Final = 2048
 _GRACE_S: Final = 120.0
 """A fuzzer hangs if it logs nothing for its whole search time and this much more."""
 _EXECUTED: Final = re.compile(r"stat::number_of_executed_units:\s*(\d+)")
 _UNCAUGHT: Final = re.compile(r"=== Uncaught Python exception: ===\s*(.*)")
-_KINDS: Final = {"crash": "crash", "timeout": "hang", "oom": "memory"}
+_KINDS: Final = {"crash": "crash", "timeout": "hang"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +61,7 @@ class Hunt:
             f"-seed={seed}",
             f"-max_len={MAX_LEN}",
             f"-timeout={TIMEOUT_S}",
-            f"-rss_limit_mb={MEMORY_MIB}",
+            "-rss_limit_mb=0",  # It reads a peak that Linux carries over from the parent. `confine` limits the memory.
             f"-artifact_prefix={self._artifacts}/",
             "-print_final_stats=1",
         ]
@@ -144,6 +143,7 @@ def _main(argv: list[str]) -> None:
 
     # To merge, libFuzzer starts itself again through a shell, so its name must be a complete command.
     atheris.Setup([f"{sys.executable} -m {_MODULE} {target.name}", *argv[2:]], run_input)
+    confine()
     atheris.Fuzz()
 
 

@@ -5,9 +5,9 @@ import pytest
 
 from heimdall.errors.jobs import JobError
 from heimdall.inference.parsing.reading import read_json, read_sigmf
+from heimdall.infra.rabbitmq.tables import read_table
 from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES
 from tests.fuzz import field_tables
-from worker.amqp.protocol.tables import read_table
 
 PEAK_PER_BYTE = 100
 

@@ -13,10 +13,10 @@ from aio_pika.abc import AbstractChannel
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random_exponential
 
 from heimdall.infra.rabbitmq.connect import is_lost
+from heimdall.infra.rabbitmq.message import Message
 from heimdall.infra.tasks import cancel_all
 from worker.amqp.flow import Flow
 from worker.amqp.prefetch import MOST_CONSUMERS, RAISE_CONSUMER_LIMIT, too_few_consumers
-from worker.amqp.protocol.message import Message
 from worker.amqp.session import AmqpSession
 from worker.amqp.topology import DELIVERY_LIMIT, TopologyStep
 from worker.runtime.errors import Unavailable

@@ -4,16 +4,18 @@ from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
 import aiormq.exceptions
+import structlog
 from pamqp.common import FieldTable
 from yarl import URL
 
 from heimdall.infra.rabbitmq.connect import is_lost, why_failed
+from heimdall.infra.rabbitmq.message import tolerate_bad_content
 from heimdall.infra.rabbitmq.nodes import Rotation
-from heimdall.infra.rabbitmq.watched import JOBS_HEARTBEAT_S
+from heimdall.infra.rabbitmq.watched import JOBS_HEARTBEAT_S, WatchedConnection
 from heimdall.wire.urls import split_urls
-from worker.amqp.protocol.message import tolerate_bad_content
-from worker.amqp.protocol.stream import StreamConnection
 from worker.runtime.errors import Unavailable
+
+log = structlog.get_logger(__name__)
 
 STEP_TIMEOUT_S: Final = 15.0
 _HEAD_START_S: Final = 3.0
@@ -47,7 +49,7 @@ def _all_failed(errors: dict[str, Exception]) -> Exception:
     return next(unexpected, None) or Unavailable("; ".join(map(str, errors.values())))
 
 
-async def connect(url: str, name: str) -> StreamConnection:
+async def connect(url: str, name: str) -> WatchedConnection:
     """Open one connection.
 
     Args:
@@ -59,7 +61,7 @@ async def connect(url: str, name: str) -> StreamConnection:
     tolerate_bad_content()  # Not on import: the patch affects every user of pamqp in the process.
     with_heartbeat = URL(url).update_query(heartbeat=JOBS_HEARTBEAT_S)
     about: FieldTable = {"connection_name": name}
-    connection = StreamConnection(with_heartbeat, client_properties=about)
+    connection = WatchedConnection(with_heartbeat, client_properties=about, on_close_failure=_log_close_failure)
     try:
         await connection.connect(timeout=STEP_TIMEOUT_S)
     except aiormq.exceptions.InvalidFrameError as error:
@@ -68,14 +70,18 @@ async def connect(url: str, name: str) -> StreamConnection:
     return connection
 
 
-async def connect_to_any(urls: str, name: str) -> StreamConnection:
+def _log_close_failure(error: BaseException) -> None:
+    log.debug("broker.close_failed", error=repr(error))
+
+
+async def connect_to_any(urls: str, name: str) -> WatchedConnection:
     """Open one connection, to the first node of a list of URLs that answers.
 
     Raises:
         Unavailable: no node accepts the connection.
     """
 
-    async def connected(node: str) -> StreamConnection:
+    async def connected(node: str) -> WatchedConnection:
         try:
             return await connect(node, name)
         except Exception as error:

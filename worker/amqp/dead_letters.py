@@ -16,8 +16,8 @@ from typing import Final
 
 import structlog
 
+from heimdall.infra.rabbitmq.message import Message
 from heimdall.infra.tasks import cancel_all
-from worker.amqp.protocol.message import Message
 from worker.amqp.protocol.publishing import Confirm, Publication
 from worker.amqp.session import AmqpSession
 from worker.runtime.errors import Unavailable

@@ -15,8 +15,8 @@ import structlog
 from aiormq.exceptions import ConnectionInternalError
 
 from heimdall.infra.rabbitmq.connect import is_lost
+from heimdall.infra.rabbitmq.watched import WatchedConnection
 from worker.amqp.protocol.publishing import Publication
-from worker.amqp.protocol.stream import StreamConnection
 
 log = structlog.get_logger(__name__)
 
@@ -50,7 +50,7 @@ class ReplyNodes:
         connect: opens a connection.
     """
 
-    def __init__(self, connect: Callable[[], Awaitable[StreamConnection]]) -> None:
+    def __init__(self, connect: Callable[[], Awaitable[WatchedConnection]]) -> None:
         self._connect = connect
         self._reached: set[str | None] = set()
 

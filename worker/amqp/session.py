@@ -19,17 +19,18 @@ import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 
 from heimdall.infra.rabbitmq.connect import is_interruption, is_lost
+from heimdall.infra.rabbitmq.deliveries import intercepted
+from heimdall.infra.rabbitmq.frames import DELIVER, ack_frame, requeue_frame
+from heimdall.infra.rabbitmq.message import Message, read_delivery_frames
+from heimdall.infra.rabbitmq.watched import WatchedConnection
 from heimdall.infra.tasks import first_of, shield
 from worker.amqp.connect import STEP_TIMEOUT_S, connect, unavailable
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
 from worker.amqp.housekeeping import Housekeeper
 from worker.amqp.prefetch import ERROR_PENALTY_S, MOST_CONSUMERS, Tier, consumer_limit_in, penalised_slots, tiers
-from worker.amqp.protocol.frames import DELIVER, ack_frame, requeue_frame
 from worker.amqp.protocol.ledger import AckLedger
-from worker.amqp.protocol.message import Message, read_delivery_frames
 from worker.amqp.protocol.publishing import Confirm, Publication, Publisher
-from worker.amqp.protocol.stream import StreamConnection
 from worker.amqp.size_limit import USUAL_BYTES, SizeLimit
 from worker.amqp.spare_channels import NackRetry, Overflow, on_new_channel
 from worker.amqp.topology import NO_QUEUE, Topology, prove_may_publish
@@ -56,8 +57,8 @@ class AmqpSession:
 
     def __init__(
         self,
-        consumer: StreamConnection,
-        publisher: StreamConnection,
+        consumer: WatchedConnection,
+        publisher: WatchedConnection,
         reply_nodes: ReplyNodes,
         housekeeper: Housekeeper,
         confirm_timeout: float,
@@ -178,9 +179,7 @@ class AmqpSession:
         tag, queue = f"{len(self.consumer_tags)}-{uuid4().hex}", self._topology.queue
         try:
             await self._behind_deliveries(
-                self._inbox.basic_consume(
-                    queue, _intercepted, arguments={"x-priority": tier.priority}, consumer_tag=tag
-                )
+                self._inbox.basic_consume(queue, intercepted, arguments={"x-priority": tier.priority}, consumer_tag=tag)
             )
         except aiormq.exceptions.AMQPError as error:
             self.consumer_limit = self.consumer_limit or consumer_limit_in(error)
@@ -437,7 +436,7 @@ async def open_session(
     Raises:
         Unavailable: the broker cannot be reached, or refuses. The message contains no secrets.
     """
-    opened: list[StreamConnection] = []
+    opened: list[WatchedConnection] = []
     try:
         consumer = await connect(url, f"heimdall-worker {name} (consume)")
         opened.append(consumer)
@@ -454,7 +453,3 @@ async def open_session(
             raise unavailable(url, error) from error
         raise
     return session
-
-
-async def _intercepted(_: aiormq.abc.DeliveredMessage) -> None:
-    raise AssertionError("a delivery reached the library; the reader takes them all")

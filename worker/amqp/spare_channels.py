@@ -16,9 +16,9 @@ from aiormq.abc import AbstractChannel
 from aiormq.exceptions import DeliveryError
 from pamqp.commands import Basic
 
+from heimdall.infra.rabbitmq.watched import WatchedConnection
 from heimdall.infra.tasks import shield
 from worker.amqp.protocol.publishing import DELIVERY_MODE, WINDOW, Confirm, Publication, fitted, max_payload
-from worker.amqp.protocol.stream import StreamConnection
 from worker.amqp.topology import DEAD
 
 PATIENCE_S: Final = 3.0
@@ -42,7 +42,7 @@ class Overflow:
         connection: connection on which the channels are opened. They stay open as long as it does.
     """
 
-    def __init__(self, connection: StreamConnection) -> None:
+    def __init__(self, connection: WatchedConnection) -> None:
         self._connection = connection
         self._unconfirmed: dict[OpenChannel, int] = {}
         self._room = asyncio.Semaphore(_MAX_SPARE_CHANNELS * WINDOW)
@@ -90,7 +90,7 @@ class NackRetry:
         connection: connection on which the fresh channels are opened.
     """
 
-    def __init__(self, connection: StreamConnection) -> None:
+    def __init__(self, connection: WatchedConnection) -> None:
         self._connection = connection
         self._until = time.monotonic() + PATIENCE_S
         self._has_succeeded = False
@@ -125,7 +125,7 @@ def _refused(publications: Sequence[Publication], confirms: Sequence[Confirm | N
     ]
 
 
-async def on_new_channel(connection: StreamConnection, publications: Sequence[Publication]) -> list[bool]:
+async def on_new_channel(connection: WatchedConnection, publications: Sequence[Publication]) -> list[bool]:
     """Publish messages on a new channel, and return for each whether a queue has accepted it."""
     async with connection.channel(on_return_raises=True) as channel:
         underlay = await channel.get_underlay_channel()

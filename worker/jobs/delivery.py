@@ -13,6 +13,7 @@ from heimdall.errors.jobs import Expired, JobError, MalformedEnvelope, TooLarge
 from heimdall.inference.parsing.channels import Fetched
 from heimdall.inference.parsing.reading import NO_SIGMF_HEADER, SIGMF_INSTEAD_OF_JSON
 from heimdall.inference.parsing.records import record
+from heimdall.infra.rabbitmq.message import UNREADABLE, Message
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.context import CONTEXT_HEADER
 from heimdall.wire.control import Overload
@@ -32,13 +33,12 @@ from heimdall.wire.job import (
 from heimdall.wire.labels import TRUTH_SIGMA_HEADER
 from heimdall.wire.problems import ProblemError
 from heimdall.wire.time import format_datetime_ns
-from worker.amqp.protocol.message import UNREADABLE, Message
 from worker.amqp.session import AmqpSession
 from worker.jobs.encoding import PLAIN, TYPES, decode_body, encoding_of, media_type
 from worker.jobs.reply_to import refuse_reply_to
 
 _SUSPICIOUS_DELIVERIES: Final = 2
-_JSON_WEIGHT: Final = 8
+_JSON_WEIGHT: Final = 3
 """Cost of parsing a byte of JSON, relative to a byte of binary IQ."""
 _DEFAULTS: Final = JobHeaders()
 _HEADERS: Final = TypeAdapter(JobHeaders)

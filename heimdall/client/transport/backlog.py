@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
-from aiormq.abc import DeliveredMessage
-
 from heimdall.client.transport.channel import nodes_of
 from heimdall.client.transport.subscriber import Feed, RawEvent, declare_feed
 from heimdall.infra.rabbitmq.connect import connect
+from heimdall.infra.rabbitmq.deliveries import consume
+from heimdall.infra.rabbitmq.message import Message
 
 Take = Callable[[RawEvent], None]
 
@@ -48,20 +48,20 @@ class Backlog:
                 await self._feed.queue.cancel(consumer, timeout=_STEP_S)
 
     async def _start(self) -> None:
-        # Use the low-level channel: building aio-pika's message object would double the cost of each event.
         channel = await self._feed.queue.channel.get_underlay_channel()
         declared = await channel.queue_declare(self._feed.queue.name, passive=True, timeout=_STEP_S)
         kept, read = declared.message_count or 0, asyncio.get_running_loop().create_future()
 
-        async def deliver(message: DeliveredMessage) -> None:
+        def deliver(message: Message) -> None:
             nonlocal kept
             self._take(RawEvent(message.routing_key or "", message.body))
             kept -= 1
             if kept == 0:
                 read.set_result(None)
 
-        consuming = await channel.basic_consume(self._feed.queue.name, deliver, no_ack=True, timeout=_STEP_S)
-        self._consumer = consuming.consumer_tag
+        self._consumer = await consume(
+            self._feed.connection, channel, self._feed.queue.name, deliver, no_ack=True, timeout=_STEP_S
+        )
         if kept > 0:
             await asyncio.wait({read, self.lost}, timeout=_STEP_S, return_when=asyncio.FIRST_COMPLETED)
 

@@ -13,7 +13,6 @@ from typing import Any, Final
 from aio_pika.abc import AbstractChannel, AbstractConnection
 from aio_pika.exceptions import ChannelClosed, DeliveryError, PublishError
 from aiormq.abc import AbstractChannel as BareChannel
-from aiormq.abc import DeliveredMessage
 from yarl import URL
 
 from heimdall.client.transport.confirms import Confirms, OnProgress
@@ -22,7 +21,9 @@ from heimdall.client.transport.replies import RawReply
 from heimdall.errors import CaptureError, InvalidUrl, PublishRefused
 from heimdall.infra.connection_advice import described
 from heimdall.infra.rabbitmq.connect import Nodes, connect, is_lost, was_cancelled, why_lost
+from heimdall.infra.rabbitmq.deliveries import consume
 from heimdall.infra.rabbitmq.library_log import quiet_library
+from heimdall.infra.rabbitmq.message import Message
 from heimdall.infra.rabbitmq.watched import JOBS_HEARTBEAT_S, WatchedConnection
 from heimdall.infra.tasks import keeping_cancellation
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
@@ -313,16 +314,15 @@ async def open_channel(
     return await connect(nodes, lambda connection: _prepare(connection, on_reply, routing_key), timeout=timeout)
 
 
-async def _prepare(connection: AbstractConnection, on_reply: OnReply, routing_key: str) -> JobChannel:
+async def _prepare(connection: WatchedConnection, on_reply: OnReply, routing_key: str) -> JobChannel:
     channel = await connection.channel(publisher_confirms=True, on_return_raises=True)
     bare = await channel.get_underlay_channel()
     link = JobChannel(connection, channel, bare, routing_key)
 
-    async def deliver(message: DeliveredMessage) -> None:
-        properties = message.header.properties
-        on_reply(properties.correlation_id or "", RawReply(properties.content_type, message.body))
+    def deliver(reply: Message) -> None:
+        on_reply(reply.correlation_id or "", RawReply(reply.content_type, reply.body))
 
-    await bare.basic_consume(REPLY_TO, deliver, no_ack=True)
+    await consume(connection, bare, REPLY_TO, deliver, no_ack=True)
     return link
 
 

@@ -12,10 +12,9 @@ from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractQueue
+from aio_pika.abc import AbstractChannel, AbstractQueue
 from aio_pika.exceptions import ChannelNotFoundEntity
 from aiormq.abc import AbstractChannel as BareChannel
-from aiormq.abc import DeliveredMessage
 from pamqp.common import FieldTable
 from pydantic import ValidationError
 
@@ -23,6 +22,9 @@ from heimdall.client.options import DEFAULT_PATIENCE_S, DEFAULT_TIMEOUT_S, time_
 from heimdall.client.transport.channel import nodes_of
 from heimdall.errors import BrokerUnreachable
 from heimdall.infra.rabbitmq.connect import connect, in_words, was_cancelled
+from heimdall.infra.rabbitmq.deliveries import consume
+from heimdall.infra.rabbitmq.message import Message
+from heimdall.infra.rabbitmq.watched import WatchedConnection
 from heimdall.infra.tasks import keeping_cancellation
 from heimdall.wire.events import COMPLETE, EXCHANGE, FAILED, CompleteEvent, FailedEvent
 from heimdall.wire.validation import explain
@@ -64,11 +66,11 @@ class Feed:
     """
 
     def __init__(
-        self, connection: AbstractConnection, channel: AbstractChannel, queue: AbstractQueue, sentinel: AbstractQueue
+        self, connection: WatchedConnection, channel: AbstractChannel, queue: AbstractQueue, sentinel: AbstractQueue
     ) -> None:
         # Keep a reference: the connection only has weak ones.
         self.connection, self._channel, self.queue = connection, channel, queue
-        self.arrived: asyncio.Queue[DeliveredMessage | None] = asyncio.Queue()
+        self.arrived: asyncio.Queue[Message | None] = asyncio.Queue()
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         channel.close_callbacks.add(self._on_close)
         self._bare: BareChannel
@@ -76,16 +78,17 @@ class Feed:
         self._watching = asyncio.create_task(self._watch_binding(sentinel))
 
     async def start(self) -> None:
-        """Start consuming. aiormq's own channel does it, because aio-pika's message objects would double the cost."""
+        """Start consuming."""
         self._bare = await self._channel.get_underlay_channel()
-        await self._bare.basic_consume(self.queue.name, self.arrived.put, timeout=_STEP_S)
+        await consume(
+            self.connection, self._bare, self.queue.name, self.arrived.put_nowait, no_ack=False, timeout=_STEP_S
+        )
 
     async def take(self) -> RawEvent | None:
         """Return the next event, or None once the connection is lost and no events remain."""
         message = await self.arrived.get()
         if message is None:
             return None
-        assert message.delivery_tag is not None
         self._taken = message.delivery_tag
         if self._taken - self._acknowledged >= _HELD // 2:
             with self.lost_on_error():
@@ -207,14 +210,14 @@ async def listen(
             await feed.connection.close()
 
 
-async def subscribe(connection: AbstractConnection) -> Feed:
+async def subscribe(connection: WatchedConnection) -> Feed:
     """Declare an event queue on the connection and start consuming it. See `declare_feed` for the errors."""
     feed = await declare_feed(connection, _QUEUED)
     await feed.start()
     return feed
 
 
-async def _subscribe_again(connection: AbstractConnection) -> Feed:
+async def _subscribe_again(connection: WatchedConnection) -> Feed:
     """Subscribe after a reconnection, treating a missing exchange as a retriable error.
 
     A broker that has lost its data lacks the exchange until a worker declares it again.
@@ -225,7 +228,7 @@ async def _subscribe_again(connection: AbstractConnection) -> Feed:
         raise ConnectionError(str(error)) from error
 
 
-async def declare_feed(connection: AbstractConnection, length: int) -> Feed:
+async def declare_feed(connection: WatchedConnection, length: int) -> Feed:
     """Declare and bind an event queue, without consuming it yet.
 
     Args:

@@ -102,7 +102,7 @@ class Nodes:
 
 
 async def connect[Prepared](
-    nodes: Nodes, prepare: Callable[[AbstractConnection], Awaitable[Prepared]], *, timeout: float
+    nodes: Nodes, prepare: Callable[[WatchedConnection], Awaitable[Prepared]], *, timeout: float
 ) -> Prepared:
     """Connect to the broker, with retries, and return the result of `prepare(connection)`.
 
@@ -138,7 +138,7 @@ async def as_it_is(connection: AbstractConnection) -> AbstractConnection:
 
 
 async def _connect_once[Prepared](
-    url: URL, prepare: Callable[[AbstractConnection], Awaitable[Prepared]]
+    url: URL, prepare: Callable[[WatchedConnection], Awaitable[Prepared]]
 ) -> tuple[AbstractConnection, Prepared]:
     try:
         connection = await open_connection(url)
@@ -156,7 +156,7 @@ async def _connect_once[Prepared](
         raise
 
 
-async def open_connection(url: URL, name: str = "heimdall client") -> AbstractConnection:
+async def open_connection(url: URL, name: str = "heimdall client") -> WatchedConnection:
     """Connect, without retries.
 
     Args:

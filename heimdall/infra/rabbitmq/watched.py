@@ -20,10 +20,11 @@ from typing import Any, Final
 import aio_pika
 from aiormq import TransportFactory
 from aiormq.abc import ExceptionType
-from aiormq.exceptions import AMQPConnectionError, ConnectionClosed
+from aiormq.exceptions import AMQPConnectionError, ConnectionClosed, InvalidFrameError
 from pamqp.common import FieldTable
 from yarl import URL
 
+from heimdall.infra.rabbitmq.frame_reader import FrameReader
 from heimdall.infra.tasks import keeping_cancellation
 
 logger = logging.getLogger(__name__)
@@ -42,16 +43,16 @@ _LIBRARY_LIMIT: Final = "_Connection__heartbeat_grace_timeout"
 _LIBRARY_ON_BLOCKED: Final = "_Connection__handle_connection_blocked"
 _NEVER_S: Final = 86_400.0
 
-MakeReader = Callable[..., asyncio.StreamReader]
-
 
 class WatchedConnection(aio_pika.Connection):
     """An aio-pika connection that fails once the broker has been silent for two heartbeat intervals.
 
+    Its stream can also be read and written directly.
+
     Args:
         url: the broker's URL. Without a `heartbeat` parameter above 0, silence is not watched for.
         client_properties: what the broker shows about the connection.
-        make_reader: creates the stream's reader, given the keyword `loop`.
+        on_close_failure: is told why the connection has not closed cleanly.
     """
 
     def __init__(
@@ -59,11 +60,22 @@ class WatchedConnection(aio_pika.Connection):
         url: URL,
         *,
         client_properties: FieldTable | None = None,
-        make_reader: MakeReader = asyncio.StreamReader,
+        on_close_failure: Callable[[BaseException], None] = lambda error: logger.debug("closing: %r", error),
         **options: Any,
     ) -> None:
         super().__init__(url, client_properties=client_properties, **options)
-        self._stream = self.kwargs["transport_factory"] = _Stream(make_reader)
+        self._on_close_failure = on_close_failure
+        self._stream = self.kwargs["transport_factory"] = _Stream()
+
+    @property
+    def reader(self) -> FrameReader:
+        """The stream reader, once connected."""
+        return self._stream.reader
+
+    @property
+    def writer(self) -> asyncio.StreamWriter:
+        """The stream writer, once connected. Write whole frames only."""
+        return self._stream.writer
 
     async def connect(self, timeout: float | None = None) -> None:
         """Connect, and begin to watch for silence. After a failure, nothing is left open."""
@@ -123,10 +135,7 @@ class WatchedConnection(aio_pika.Connection):
 
     def _on_closed(self, closing: asyncio.Task[None]) -> None:
         if not closing.cancelled() and (error := closing.exception()) is not None:
-            self._log_close_failure(error)
-
-    def _log_close_failure(self, error: BaseException) -> None:
-        logger.debug("closing the connection: %r", error)
+            self._on_close_failure(error)
 
 
 def _cancel_later(closing: asyncio.Task[None]) -> None:
@@ -161,20 +170,27 @@ class _Protocol(asyncio.StreamReaderProtocol):
 
     silent_s = 0
 
+    def __init__(self, reader: FrameReader, loop: asyncio.AbstractEventLoop, abort: Callable[[], None]) -> None:
+        super().__init__(reader, loop=loop)
+        self._frames, self._abort = reader, abort
+
     def data_received(self, data: bytes) -> None:
         self.silent_s = 0
-        super().data_received(data)
+        try:
+            super().data_received(data)
+        except InvalidFrameError as error:  # The transport would close too, but log a traceback.
+            self._frames.set_exception(error)
+            self._abort()
 
 
 class _Stream(TransportFactory):
     """Opens a connection's stream like aiormq does, but keeps hold of it."""
 
-    reader: asyncio.StreamReader
+    reader: FrameReader
     writer: asyncio.StreamWriter
     protocol: _Protocol
 
-    def __init__(self, make_reader: MakeReader) -> None:
-        self._make_reader = make_reader
+    def __init__(self) -> None:
         self._transport: asyncio.Transport | None = None
         self._next_tick: asyncio.TimerHandle | None = None
 
@@ -184,8 +200,8 @@ class _Stream(TransportFactory):
         if url.scheme == "amqps":
             # A silent peer does not complete the TLS shutdown, for which asyncio would wait half a minute.
             options |= {"ssl": await provider.get_context(), "ssl_shutdown_timeout": CLOSE_TIMEOUT_S}
-        self.reader = self._make_reader(loop=loop)
-        self.protocol = _Protocol(self.reader, loop=loop)
+        self.reader = FrameReader(loop)
+        self.protocol = _Protocol(self.reader, loop, self.abort)
         try:
             self._transport, _ = await loop.create_connection(
                 lambda: self.protocol, url.host or "localhost", url.port or 0, **options

@@ -15,14 +15,14 @@ import pamqp.encode
 import pamqp.frame
 from aiormq.exceptions import InvalidFrameError
 
+from heimdall.infra.rabbitmq.frame_reader import FrameReader
+from heimdall.infra.rabbitmq.frames import DELIVER
+from heimdall.infra.rabbitmq.message import Message, read_delivery_frames
 from tests.fuzz import field_tables as wire
 from tests.fuzz.mutations import as_json, spoil_bytes, spoil_json
 from tests.fuzz.target import REFUSED, TAKEN, Target
 from tests.fuzz.targets.recordings import check_refusal
 from tests.support.addresses import direct_address
-from worker.amqp.protocol.frames import DELIVER
-from worker.amqp.protocol.message import Message, read_delivery_frames
-from worker.amqp.protocol.stream import FrameReader
 from worker.amqp.session import AmqpSession
 from worker.batch.admission import refuse
 from worker.batch.answers import error_answer

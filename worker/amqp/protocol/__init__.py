@@ -1,1 +1,1 @@
-"""AMQP 0-9-1 frames on the hot path, read and written without aiormq: deliveries, confirms and acknowledgements."""
+"""Publishing and acknowledging on the hot path, where frames are written without aiormq."""

@@ -2,8 +2,8 @@
 
 For each message, aiormq's `basic_publish` takes a lock, a write, several futures and a timer. For a small job, that
 costs more than processing the job. A `Publisher` therefore has its own channel: it numbers the messages, writes their
-frames, and receives confirms and returns from the stream (see `worker.amqp.protocol.stream`). aiormq only opens and
-closes the channel.
+frames, and receives confirms and returns from the stream (see `heimdall.infra.rabbitmq.frame_reader`). aiormq only
+opens and closes the channel.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from aiormq.abc import AbstractChannel
 from aiormq.exceptions import AMQPChannelError, InvalidFrameError
 from pamqp.encode import field_table
 
-from worker.amqp.protocol.frames import (
+from heimdall.infra.rabbitmq.frames import (
     ACK,
     BASIC,
     BODY,
@@ -36,8 +36,8 @@ from worker.amqp.protocol.frames import (
     RETURN,
     frame,
 )
-from worker.amqp.protocol.message import read_properties
-from worker.amqp.protocol.stream import StreamConnection
+from heimdall.infra.rabbitmq.message import read_properties
+from heimdall.infra.rabbitmq.watched import WatchedConnection
 
 log = structlog.get_logger(__name__)
 
@@ -98,7 +98,7 @@ class Publisher:
         channel: channel opened by aiormq, with nothing published on it yet.
     """
 
-    def __init__(self, connection: StreamConnection, channel: AbstractChannel) -> None:
+    def __init__(self, connection: WatchedConnection, channel: AbstractChannel) -> None:
         self._channel = channel
         self._writer = connection.writer
         self._max_payload = max_payload(channel)

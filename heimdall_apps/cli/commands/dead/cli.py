@@ -141,8 +141,12 @@ def explain(  # noqa: PLR0913 - a command's options
     json: o.AsJson = False,
 ) -> None:
     """Rerun a failed job locally, step by step in a child process, and show where it fails."""
+    try:
+        registry = Registry(tracking_uri, name)
+    except CaptureError as error:
+        raise error_exit("dead", error, ExitCode.USAGE) from None
     letter, body = _letters_of(job, url)[-1]
-    explanation = dead_explain.explain(letter, body, Registry(tracking_uri, name), version, timeout)
+    explanation = dead_explain.explain(letter, body, registry, version, timeout)
     if json:
         _print_json(explanation.document())
     else:

@@ -442,3 +442,14 @@ def test_local_model_is_shown_without_a_version() -> None:
     assert model_rows(state, 100.0)[0]["model"] == "builtin (local)"
     data = read_event(event).data
     assert ("Model", "builtin (local)") in fix_rows(data, data)
+
+
+@pytest.mark.parametrize("first", ["job_id", "position", "context"])
+def test_source_of_a_result_is_found_in_any_order_of_its_fields(first):
+    """Only the fields before the position are parsed, if they name the source."""
+    event = orjson.loads(fix(session="walk", publisher="ann", context={"a": 1, "position": 2}).body)
+    event["data"] = {"job_id": "job", "model": event["data"]["model"], first: None} | event["data"]
+    state, viewer = LiveState(MapLimits()), Viewer()
+    state.add(RawEvent(COMPLETE, orjson.dumps(event)), 0.0)
+    viewer.look(state)
+    assert viewer.jobs() == {"annwalk": ["job"]}

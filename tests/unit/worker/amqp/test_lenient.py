@@ -15,7 +15,7 @@ from worker.jobs.delivery import read_delivery
 async def patched_by_connecting(monkeypatch):
     """Restore pamqp's original string decoder, then open a mock connection so that the worker patches the decoder."""
     monkeypatch.setitem(pamqp.decode.METHODS, "shortstr", pamqp.decode.short_str)
-    monkeypatch.setattr(connecting, "StreamConnection", Mock(return_value=AsyncMock()))
+    monkeypatch.setattr(connecting, "WatchedConnection", Mock(return_value=AsyncMock()))
     await connecting.connect("amqp://unused/", "test")
 
 

@@ -17,6 +17,7 @@ from heimdall.client.transport.control import ROLL_CALL_S, open_fleet
 from heimdall.errors import BrokerUnreachable, CaptureError, reason_of
 from heimdall.infra.connection_advice import message_and_advice
 from heimdall.infra.rabbitmq.connect import is_lost
+from heimdall.infra.rabbitmq.watched import WatchedConnection
 from heimdall.wire.job import EXCHANGE
 from heimdall_apps.cli.commands.doctor import passwords
 from heimdall_apps.cli.commands.doctor.alarm import examine_alarm
@@ -29,7 +30,6 @@ from heimdall_apps.cli.commands.doctor.service.members import examine_members
 from heimdall_apps.cli.console.finding import Finding, Findings, Part, State
 from heimdall_apps.stack.broker_release import missing_priorities, version_of
 from worker.amqp.connect import STEP_TIMEOUT_S, connect_to_any
-from worker.amqp.protocol.stream import StreamConnection
 from worker.amqp.topology import (
     BINDING,
     DEAD,
@@ -107,7 +107,7 @@ async def examine_broker(settings: Settings, management_url: str | None = None) 
         yield finding
 
 
-async def _permissions(connection: StreamConnection, topology: Topology, instance: str) -> Findings:
+async def _permissions(connection: WatchedConnection, topology: Topology, instance: str) -> Findings:
     # Before the first worker, nothing exists. Once its queues do, whatever is missing has been deleted.
     first_start = topology.declare and not (
         await _exists(connection, "queue", DEAD) and await _exists(connection, "queue", topology.queue)
@@ -132,13 +132,13 @@ async def _permissions(connection: StreamConnection, topology: Topology, instanc
         yield await _tried(what, partial(_unless_missing, use) if first_start else use)
 
 
-async def _on_own_channel(connection: StreamConnection, act: Act) -> None:
+async def _on_own_channel(connection: WatchedConnection, act: Act) -> None:
     """Run `act` on a new channel, because the broker closes a channel when it rejects a request."""
     async with connection.channel(publisher_confirms=False) as channel:
         await act(channel)
 
 
-async def _exists(connection: StreamConnection, kind: str, name: str) -> bool:
+async def _exists(connection: WatchedConnection, kind: str, name: str) -> bool:
     """Return whether an exchange or queue exists. Any broker error counts as False."""
     try:
         await _on_own_channel(connection, partial(check_queue if kind == "queue" else check_exchange, name))
@@ -149,7 +149,7 @@ async def _exists(connection: StreamConnection, kind: str, name: str) -> bool:
     return True
 
 
-async def _undeclared(connection: StreamConnection, kind: str, name: str, *, first_start: bool) -> Finding:
+async def _undeclared(connection: WatchedConnection, kind: str, name: str, *, first_start: bool) -> Finding:
     what = f"{kind} {name}"
     allowed = await _tried(what, partial(_on_own_channel, connection, partial(prove_may_declare, kind, name)))
     if allowed.state is State.WRONG:
@@ -189,7 +189,7 @@ async def _tried(
     return BROKER.well(what)
 
 
-def _release(connection: StreamConnection, settings: Settings) -> Finding:
+def _release(connection: WatchedConnection, settings: Settings) -> Finding:
     transport: Any = connection.transport
     version = version_of(connection)
     found = f"RabbitMQ {version}, maximum frame size {transport.connection.connection_tune.frame_max} bytes"

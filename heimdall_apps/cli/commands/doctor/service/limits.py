@@ -8,11 +8,11 @@ from typing import Any, Final
 
 from heimdall.errors import reason_of
 from heimdall.infra.rabbitmq.connect import is_lost
+from heimdall.infra.rabbitmq.watched import WatchedConnection
 from heimdall.wire.job import UNROUTED
 from heimdall_apps.cli.console.finding import Finding, Findings, Part
 from worker.amqp.connect import STEP_TIMEOUT_S, connect_to_any
 from worker.amqp.prefetch import RAISE_CONSUMER_LIMIT, consumer_limit_in, tiers, too_few_consumers
-from worker.amqp.protocol.stream import StreamConnection
 from worker.amqp.size_limit import SizeLimit
 from worker.amqp.topology import SET_UNROUTED_POLICY
 from worker.config import Settings
@@ -74,7 +74,7 @@ def judge_job_policy(queue: Mapping[str, Any]) -> Iterator[Finding]:
             yield _BROKER.note(what, f"it sets {key}, so {effect.format(policy[key] / 1000)}", cure)
 
 
-async def _on_own_connection(what: str, url: str, check: Callable[[StreamConnection], Awaitable[Finding]]) -> Finding:
+async def _on_own_connection(what: str, url: str, check: Callable[[WatchedConnection], Awaitable[Finding]]) -> Finding:
     """Run a check for which the broker may close the connection."""
     try:
         connection = await connect_to_any(url, f"heimdall doctor ({what})")
@@ -93,7 +93,7 @@ async def _on_own_connection(what: str, url: str, check: Callable[[StreamConnect
         await connection.close()
 
 
-async def _message_size(largest_reply_bytes: int, connection: StreamConnection) -> Finding:
+async def _message_size(largest_reply_bytes: int, connection: WatchedConnection) -> Finding:
     limit = await SizeLimit(connection).exceeded_by(largest_reply_bytes)
     if limit is None:
         return _BROKER.well(_SIZE, f"replies of {largest_reply_bytes} bytes fit")
@@ -104,7 +104,7 @@ async def _message_size(largest_reply_bytes: int, connection: StreamConnection) 
     )
 
 
-async def _consumers(count: int, connection: StreamConnection) -> Finding:
+async def _consumers(count: int, connection: WatchedConnection) -> Finding:
     async def ignore(_: object) -> None:
         """Nothing is published to this queue."""
 

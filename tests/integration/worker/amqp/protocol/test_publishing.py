@@ -7,16 +7,16 @@ import aio_pika
 import aiormq.exceptions
 import pytest
 
+from heimdall.infra.rabbitmq.watched import WatchedConnection
 from worker.amqp.protocol.publishing import Confirm, Publication, Publisher
-from worker.amqp.protocol.stream import StreamConnection
 
 ACCEPTED, DROPPED, REFUSED, _ = Confirm
 
 
 @pytest.fixture
 async def connection(broker):
-    """Open a `StreamConnection` to the broker."""
-    async with await aio_pika.connect(broker.url, connection_class=StreamConnection) as opened:
+    """Open a `WatchedConnection` to the broker."""
+    async with await aio_pika.connect(broker.url, connection_class=WatchedConnection) as opened:
         yield opened
 
 
@@ -130,7 +130,7 @@ async def test_unencodable_message_does_not_affect_its_batch(channel, way, spoil
 
 async def test_optional_headers_are_dropped_in_order_until_the_frame_fits(strict_amqp_url):
     """Headers are removed only if the message would exceed the negotiated frame size."""
-    async with await aio_pika.connect(strict_amqp_url, connection_class=StreamConnection) as connection:
+    async with await aio_pika.connect(strict_amqp_url, connection_class=WatchedConnection) as connection:
         own, queues = await connection.channel(), await connection.channel()
         way = Publisher(connection, await own.get_underlay_channel())
         queue = await queues.declare_queue(exclusive=True)

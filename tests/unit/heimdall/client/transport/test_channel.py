@@ -35,6 +35,7 @@ from heimdall.client.transport.reconnecting import Connection
 from heimdall.client.transport.replies import RawReply
 from heimdall.client.transport.rpc import HeldJob, RpcClient
 from heimdall.infra.rabbitmq.connect import Nodes, connect
+from heimdall.wire.result import LocalizationResult
 from tests.support.waiting import until
 
 
@@ -188,7 +189,7 @@ async def test_locate_many_consumes_captures_lazily(monkeypatch: pytest.MonkeyPa
         for taken in range(1, 21):
             yield Capture(samples=np.ones(taken, np.complex64), sample_rate=1e3)
 
-    async def result(_transport, request, _options) -> int:
+    async def result(_transport, request, _options):
         nonlocal ended
         capture = request.transmission.job
         assert taken - ended <= 4  # The three in progress, and the next.
@@ -196,11 +197,12 @@ async def test_locate_many_consumes_captures_lazily(monkeypatch: pytest.MonkeyPa
         ended += 1
         if capture.length == 7:
             raise HeimdallError("the seventh")
-        return capture.length
+        return LocalizationResult.model_construct(job_id=str(capture.length))
 
     monkeypatch.setattr(QueueTransport, "result", result)
     found = await client.locate_many(captures(), concurrency=3)
-    assert [str(outcome) for outcome in found] == [str(n) if n != 7 else "the seventh" for n in range(1, 21)]
+    names = [str(outcome) if isinstance(outcome, HeimdallError) else outcome.job_id for outcome in found]
+    assert names == [str(n) if n != 7 else "the seventh" for n in range(1, 21)]
 
 
 async def test_concurrency_of_zero_is_rejected() -> None:

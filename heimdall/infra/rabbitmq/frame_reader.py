@@ -1,4 +1,4 @@
-"""Read and write performance-critical AMQP frames directly, on a connection that aiormq otherwise manages.
+"""Read performance-critical AMQP frames directly, on a connection that aiormq otherwise manages.
 
 For each frame, aiormq switches between two tasks with two queues. It also copies a body six times and wakes up each
 publisher separately. This module copies a body once, handles a confirm at almost no cost, and processes all frames of
@@ -16,14 +16,11 @@ import asyncio
 import struct
 import time
 from collections.abc import Callable, Collection
-from typing import Any, Final, cast
+from typing import Final
 
-import structlog
 from aiormq.exceptions import InvalidFrameError
-from yarl import URL
 
-from heimdall.infra.rabbitmq.watched import WatchedConnection
-from worker.amqp.protocol.frames import (
+from heimdall.infra.rabbitmq.frames import (
     BODY,
     DELIVER,
     FRAME,
@@ -35,8 +32,6 @@ from worker.amqp.protocol.frames import (
     RETURN,
     frame,
 )
-
-log = structlog.get_logger(__name__)
 
 Take = Callable[[bytes, bytes, bytes], None]
 """Callback that receives an intercepted method's payload, content header and body.
@@ -108,7 +103,7 @@ class FrameReader(asyncio.StreamReader):
         """Divert the given AMQP methods on one channel to a callback. Call this before the broker can send them.
 
         Args:
-            methods: method ids from `worker.amqp.protocol.frames`.
+            methods: method ids from `heimdall.infra.rabbitmq.frames`.
             take: receives each intercepted method.
         """
         self._channel, self._methods, self._take = channel, methods, take
@@ -117,7 +112,7 @@ class FrameReader(asyncio.StreamReader):
         """Split received data into frames to intercept and frames to forward to aiormq.
 
         Raises:
-            InvalidFrameError: the data is not a valid sequence of frames. The transport then closes the connection.
+            InvalidFrameError: the data is not a valid sequence of frames. The connection must then be closed.
         """
         view = memoryview(self._rest + data if self._rest else data)
         at, end = 0, len(view)
@@ -227,26 +222,6 @@ class FrameReader(asyncio.StreamReader):
         if now - self._heartbeat_at >= _HEARTBEAT_INTERVAL_S:
             self._heartbeat_at = now
             passed.append(_HEARTBEAT_FRAME)
-
-
-class StreamConnection(WatchedConnection):
-    """A connection whose stream can also be read and written directly."""
-
-    def __init__(self, url: URL, **options: Any) -> None:
-        super().__init__(url, make_reader=FrameReader, **options)
-
-    @property
-    def reader(self) -> FrameReader:
-        """The stream reader, once connected."""
-        return cast("FrameReader", self._stream.reader)
-
-    @property
-    def writer(self) -> asyncio.StreamWriter:
-        """The stream writer, once connected. Write whole frames only."""
-        return self._stream.writer
-
-    def _log_close_failure(self, error: BaseException) -> None:
-        log.debug("broker.close_failed", error=repr(error))
 
 
 def _check_end(octet: int) -> None:

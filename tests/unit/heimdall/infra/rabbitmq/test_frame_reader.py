@@ -13,8 +13,8 @@ from aiormq.exceptions import InvalidFrameError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from worker.amqp.protocol.frames import ACK, DELIVER, NACK, RETURN, ack_frame, requeue_frame
-from worker.amqp.protocol.stream import FrameReader
+from heimdall.infra.rabbitmq.frame_reader import FrameReader
+from heimdall.infra.rabbitmq.frames import ACK, DELIVER, NACK, RETURN, ack_frame, requeue_frame
 
 OURS, OTHER = 2, 3
 HEARTBEAT = pamqp.frame.marshal(pamqp.heartbeat.Heartbeat(), 0)

@@ -15,8 +15,8 @@ from typing import Any, Final
 import pamqp.decode
 from aiormq.exceptions import InvalidFrameError
 
-from worker.amqp.protocol.frames import ID_BYTES
-from worker.amqp.protocol.tables import read_table
+from heimdall.infra.rabbitmq.frames import ID_BYTES
+from heimdall.infra.rabbitmq.tables import read_table
 
 UNREADABLE: Final = "heimdall-unreadable"
 """Header that replaces a header table that could not be read. Its value is the name of the error."""

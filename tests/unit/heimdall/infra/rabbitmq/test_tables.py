@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from heimdall.infra.rabbitmq.tables import MAX_DEPTH, read_table
 from tests.fuzz import field_tables
-from worker.amqp.protocol.tables import MAX_DEPTH, read_table
 
 FAILURES = (ValueError, TypeError, LookupError, ArithmeticError, OSError, RecursionError, struct.error)
 

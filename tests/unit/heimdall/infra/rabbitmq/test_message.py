@@ -11,7 +11,7 @@ from aiormq.exceptions import InvalidFrameError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from worker.amqp.protocol.message import read_delivery_frames, read_properties
+from heimdall.infra.rabbitmq.message import read_delivery_frames, read_properties
 
 DELIVER = pamqp.commands.Basic.Deliver("ctag", 7, True, "heimdall.iq", "localize.north")
 text = st.text(st.characters(codec="utf-8"), max_size=60).filter(lambda value: len(value.encode()) < 256)

@@ -6,7 +6,7 @@ import pytest
 from blake3 import blake3
 
 from heimdall.errors.jobs import Expired
-from worker.amqp.protocol.message import Message
+from heimdall.infra.rabbitmq.message import Message
 from worker.batch.admission import refuse
 from worker.jobs.delivery import read_delivery
 

@@ -9,7 +9,6 @@ from typing import Any, TypedDict
 import orjson
 
 from heimdall.numerics.geo.ellipse import Covariance
-from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 from heimdall.wire.warnings import Warnings, flags_of
 
 Json = dict[str, Any]
@@ -97,9 +96,3 @@ def mark_geojson(fix: FixMembers) -> None:
 def encode_members(members: Mapping[str, Any]) -> bytes:
     """Serialise a result dict as JSON."""
     return orjson.dumps(members, option=orjson.OPT_SERIALIZE_NUMPY)
-
-
-def parse_members(members: Members) -> JobResult:
-    """Convert a result dict to the result object that a client would parse from its JSON."""
-    kind = BatchResult if "predictions" in members else LocalizationResult
-    return kind.model_validate_json(encode_members(members))

@@ -129,6 +129,7 @@ def choose_channels(
     """
     metadata, declared = _metadata(sigmf, len(files))
     info = metadata["global"]
+    files = _with_lost_headers_as_faults(files, urls)
     read = [_channel_or_fault(file, url, declared) for file, url in zip(files, urls, strict=True)]
     faults = {index: each for index, each in enumerate(read) if isinstance(each, JobError)}
     channels = {index: each for index, each in enumerate(read) if isinstance(each, _Channel)}
@@ -219,6 +220,25 @@ def _opaque(dataset: memoryview, datatype: Datatype) -> NDArray[Any]:
     return np.frombuffer(dataset, np.dtype((np.void, datatype.sample_bytes)))
 
 
+def _is_array(file: memoryview | JobError) -> bool:
+    return isinstance(file, memoryview) and bytes(file[: len(npy.MAGIC_PREFIX)]) == npy.MAGIC_PREFIX
+
+
+def _with_lost_headers_as_faults(
+    files: Sequence[memoryview | JobError], urls: Sequence[str]
+) -> Sequence[memoryview | JobError]:
+    """Beside real arrays, a `.npy` file without a header is damaged. Read as raw samples, it would be shifted."""
+    are_arrays = list(map(_is_array, files))
+    if all(are_arrays) or not any(are_arrays):
+        return files
+    return [
+        MalformedIq(f"{url} lacks the header of a numpy array, which the other files have")
+        if not is_array and isinstance(file, memoryview) and file and url.lower().endswith(".npy")
+        else file
+        for file, url, is_array in zip(files, urls, are_arrays, strict=True)
+    ]
+
+
 def _channel_or_fault(file: memoryview | JobError, url: str, declared: Datatype) -> _Channel | JobError:
     try:
         return file if isinstance(file, JobError) else _channel(file, url, declared)
@@ -227,7 +247,7 @@ def _channel_or_fault(file: memoryview | JobError, url: str, declared: Datatype)
 
 
 def _channel(dataset: memoryview, url: str, datatype: Datatype) -> _Channel:
-    if bytes(dataset[: len(npy.MAGIC_PREFIX)]) == npy.MAGIC_PREFIX:
+    if _is_array(dataset):
         name, dataset = _array(dataset, url)
         datatype = Datatype.parse(name)
     if not dataset:

@@ -24,7 +24,6 @@ _IQ: Final = re.compile(rb'"(iq_data|iq_samples)"\s*:\s*\[')
 _NOT_STRUCTURE: Final = b"0123456789+-.eE \t\r\n"
 _KNOWN_BYTES: Final = 1 << 19
 _PAIR: Final = b"[,]"
-_AFTER_NUMBER: Final = np.frombuffer(b" \t\r\n,]", np.uint8)
 _EXACT_INTEGERS: Final = 2.0**53
 _TOKEN: Final = secrets.randbits(62)
 """A number that stands in for the IQ while the rest of a document is parsed. No publisher can know it."""
@@ -60,9 +59,12 @@ def read_json_iq(body: bytes) -> JsonIq | None:
         numbers = np.frombuffer(array.as_buffer(of_type="d"), np.float64)
     except ValueError, TypeError, RuntimeError:
         return None
-    if len(numbers) != 2 * sum(map(prod, shapes)) or not _is_read_alike(text, numbers):
+    with np.errstate(over="ignore"):
+        components = numbers.astype(np.float32)
+    if len(numbers) != 2 * sum(map(prod, shapes)) or not _is_read_alike(components):
         return None
-    flat = numbers.astype(np.float32).view(np.complex64)
+    components += 0.0  # Parsers differ on the sign of `-0`, so every zero becomes positive.
+    flat = components.view(np.complex64)
     ends = accumulate(map(prod, shapes))
     return JsonIq(
         document, tuple(flat[end - prod(shape) : end].reshape(shape) for shape, end in zip(shapes, ends, strict=True))
@@ -115,15 +117,6 @@ def _array(items: list[bytes]) -> bytes:
     return b"[" + b",".join(items) + b"]"
 
 
-def _is_read_alike(text: bytes, numbers: NDArray[np.float64]) -> bool:
-    """Return whether every parser gives these values. They differ on huge integers, and on the sign of `-0`."""
-    if not -_EXACT_INTEGERS < numbers.min() <= numbers.max() < _EXACT_INTEGERS:
-        return False
-    return bool(numbers.all()) or not _has_integer_minus_zero(text)
-
-
-def _has_integer_minus_zero(text: bytes) -> bool:
-    """Return whether the text has a `-0` that ends a number. A regular expression takes four times as long."""
-    chars = np.frombuffer(text, np.uint8)
-    is_candidate = (chars[:-2] == ord("-")) & (chars[1:-1] == ord("0")) & (chars[2:] != ord("."))
-    return bool(is_candidate.any() and np.isin(chars[2:][is_candidate], _AFTER_NUMBER).any())
+def _is_read_alike(components: NDArray[np.float32]) -> bool:
+    """Return whether every parser gives these values. They differ on huge integers."""
+    return bool(-_EXACT_INTEGERS < components.min() <= components.max() < _EXACT_INTEGERS)

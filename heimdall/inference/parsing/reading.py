@@ -30,20 +30,16 @@ from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, Arriv
 from heimdall.wire.problems import ProblemError
 from heimdall.wire.sigmf import (
     MAX_CHANNELS,
+    MAX_KNOWN_BYTES,
     MAX_SAMPLES_PER_JOB,
     Datatype,
     DatatypeError,
     SampleRange,
-    SigmfGlobal,
     SigmfMetadata,
+    with_known_global,
 )
 from heimdall.wire.time import parse_datetime_ns
 
-MAX_KNOWN_BYTES: Final = 16 * 1024
-"""Maximum size of a SigMF header or global object for which the result of parsing is cached.
-
-This size is enough to describe over 100 receivers.
-"""
 NO_SIGMF_HEADER: Final = (
     f"the header `sigmf` is missing: set it to the recording's metadata as JSON text, as in {{{example('global')}}}"
 )
@@ -76,9 +72,23 @@ def read_sigmf(header: str | bytes | None, body: bytes) -> JobDataset:
     """
     if header is None:
         raise MalformedMetadata(NO_SIGMF_HEADER)
+    check_header_size(header)
+    metadata, capture_time = _read_metadata(header)
+    return sigmf_dataset(metadata, capture_time, body, len(body))
+
+
+def check_header_size(header: str | bytes) -> None:
+    """Raise TooLarge if a job's SigMF metadata exceed the limit."""
     if len(header) > MAX_SIGMF_HEADER_BYTES:
         raise TooLarge(f"the header `sigmf` has {len(header)} bytes; the limit is {MAX_SIGMF_HEADER_BYTES}")
-    metadata, capture_time = _read_metadata(header)
+
+
+def sigmf_dataset(metadata: SigmfMetadata, capture_time: str | None, body: bytes, size: int) -> JobDataset:
+    """Return the dataset that valid metadata describe. See `read_sigmf` for the errors.
+
+    Args:
+        size: the size of the samples in bytes. A caller that holds them as arrays gives an empty `body`.
+    """
     info = metadata.global_
     try:
         datatype = Datatype.parse(info.datatype)
@@ -86,7 +96,7 @@ def read_sigmf(header: str | bytes | None, body: bytes) -> JobDataset:
         raise UnsupportedDatatype(
             str(error), [ProblemError(detail=str(error), pointer="global/core:datatype")]
         ) from None
-    length = _length(len(body), datatype, info.num_channels)
+    length = _length(size, datatype, info.num_channels)
     return JobDataset(
         datatype=datatype,
         body=body,
@@ -252,7 +262,7 @@ def _only_time(header: str | bytes) -> re.Match[str] | None:
 
 
 def _parse_metadata(header: str | bytes) -> SigmfMetadata:
-    return _validate(SigmfMetadata, _with_known_global(_parse_json(header, "the header `sigmf`")))
+    return _validate(SigmfMetadata, with_known_global(_parse_json(header, "the header `sigmf`")))
 
 
 _known_metadata = lru_cache(maxsize=64)(_parse_metadata)
@@ -263,23 +273,6 @@ def _parse_json(text: str | bytes, what: str) -> Any:
         return orjson.loads(text)
     except orjson.JSONDecodeError as error:
         raise MalformedMetadata(f"{what} is not valid JSON: {error}") from None
-
-
-def _with_known_global(document: Any) -> Any:
-    """Replace the SigMF global object with a cached, validated one. Jobs from one source usually share it.
-
-    An invalid object is left in place, so that validating the whole document reports the full path of the error.
-    """
-    try:
-        text = orjson.dumps(document["global"])
-        return document | {"global": _known_global(text)} if len(text) <= MAX_KNOWN_BYTES else document
-    except TypeError, KeyError, ValidationError:
-        return document
-
-
-@lru_cache(maxsize=64)
-def _known_global(text: bytes) -> SigmfGlobal:
-    return SigmfGlobal.model_validate(orjson.loads(text))
 
 
 def _validate[Model: (SigmfMetadata, JsonJob, Arrivals)](model: type[Model], document: Any) -> Model:
@@ -331,7 +324,7 @@ def _complex_array(iq: Any, pointer: str) -> NDArray[np.complex64]:
         raise MalformedIq(f"{pointer} has the shape {list(pairs.shape)}; it must be {shape}")
     if np.abs(pairs).max() > np.finfo(np.float32).max:
         raise NonFiniteIq(f"{pointer} contains a number too large for single precision; full scale is 1")
-    flat = np.ascontiguousarray(pairs, dtype=np.float32).view(np.complex64)[..., 0]
+    flat = (pairs.astype(np.float32) + 0.0).view(np.complex64)[..., 0]
     return flat[np.newaxis] if flat.ndim == 1 else flat
 
 

@@ -23,6 +23,7 @@ _RECEIVERS: Final = TypeAdapter(tuple[Receiver, ...])
 _JSON_DATATYPE: Final = Datatype.parse("cf32_le")  # JSON numbers are decoded to this.
 
 Level = Literal["dbfs", "dbm"]
+DatasetBody = bytes | tuple[NDArray[np.complex64] | StreamedSamples, ...]
 
 
 class StatedArrivals(NamedTuple):
@@ -90,7 +91,7 @@ class JobDataset(NamedTuple):
     """
 
     datatype: Datatype | None
-    body: bytes | tuple[NDArray[np.complex64] | StreamedSamples, ...]
+    body: DatasetBody
     channels: int
     ranges: tuple[tuple[int, int], ...]
     batch: bool

@@ -3,15 +3,14 @@
 import math
 from collections.abc import Iterator
 from itertools import compress
+from operator import mul
 from typing import Final
-
-import numpy as np
 
 from heimdall.inference.features.propagation import is_aeronautical
 from heimdall.inference.model.outputs import Estimate
 from heimdall.inference.quality.evidence import Evidence
 from heimdall.numerics.geo.paths import METRES_PER_NS
-from heimdall.numerics.geo.receiver_geometry import directions
+from heimdall.numerics.geo.receiver_geometry import unit_vectors
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
 from heimdall.numerics.geo.wgs84 import flat_distance_m
 from heimdall.wire.warnings import WarningCode
@@ -51,11 +50,27 @@ def _gain_by_height(evidence: Evidence, fix: Estimate) -> float:
     misfits = [ns / sigma for ns, sigma in zip(compress(evidence.residuals_ns, evidence.used), sigmas_ns, strict=True)]
     if not math.sumprod(misfits, misfits) > _CLEARLY_BETTER:
         return 0.0
-    places, weights = evidence.places, 1 / (METRES_PER_NS * np.array(sigmas_ns))
-    distances_m = np.array([flat_distance_m(*fix[:2], *place) for place in places])
-    detours = (np.hypot(distances_m, flight_m(evidence.prior.baseline_m / 2)) - distances_m) * weights
-    # Only the part of the detours that neither another position nor another time explains shows in the residuals.
-    slopes = np.column_stack([directions(*fix[:2], places), np.ones(len(places))]) * weights[:, np.newaxis]
-    detours -= slopes @ np.linalg.lstsq(slopes, detours)[0]
-    along = float(detours @ misfits)
-    return along**2 / float(detours @ detours) if along > 0 else 0.0
+    height_m, places = flight_m(evidence.prior.baseline_m / 2), evidence.places
+    weights = [1 / (METRES_PER_NS * sigma) for sigma in sigmas_ns]
+    distances_m = [flat_distance_m(*fix[:2], *place) for place in places]
+    detours_m = [math.hypot(distance_m, height_m) - distance_m for distance_m in distances_m]
+    # Only the part of the detours that neither another time nor another position explains shows in the residuals.
+    east, north = zip(*unit_vectors(*fix[:2], places), strict=True)
+    *slopes, detours = (list(map(mul, column, weights, strict=True)) for column in (east, north, detours_m))
+    detours = _unexplained(detours, [weights, *slopes])
+    along = math.sumprod(detours, misfits)
+    return along**2 / math.sumprod(detours, detours) if along > 0 else 0.0
+
+
+def _unexplained(values: list[float], regressors: list[list[float]]) -> list[float]:
+    """Return the residuals of a least-squares fit, by Gram-Schmidt. For a few values, Python is faster than numpy."""
+    if not regressors:
+        return values
+    first, *others = regressors
+    square = math.sumprod(first, first) or 1.0
+
+    def without_first(vector: list[float]) -> list[float]:
+        share = math.sumprod(vector, first) / square
+        return [value - share * part for value, part in zip(vector, first, strict=True)]
+
+    return _unexplained(without_first(values), [without_first(other) for other in others])

@@ -28,6 +28,8 @@ _BINS: Final = 256
 """Bins of a histogram. They resolve all that the high byte of a value can show."""
 _RECURRING: Final = 8
 """Different values that must recur, for the smallest gap between values to be their resolution and not chance."""
+_SAME_STEP: Final = 1.5
+"""Ratio below which two gaps are one step of a grid. Rounding varies a step, and the next gap is twice as large."""
 _TINY: Final = 1e-60
 
 
@@ -95,8 +97,13 @@ def resolution(values: NDArray[np.float64]) -> float | None:
     gaps = np.diff(np.sort(values, axis=None))
     is_gap = gaps > 0
     recurring = np.count_nonzero(is_gap[1:] & ~is_gap[:-1])
-    is_resolved = is_gap.any() and recurring >= min(_RECURRING, int(np.count_nonzero(is_gap)))
-    return float(gaps[is_gap].min()) if is_resolved else None
+    steps = gaps[is_gap]
+    if not steps.size or recurring < min(_RECURRING, steps.size):
+        return None
+    # Clipping lets some values recur, although most are sparse. Only on a real grid does the smallest gap recur too.
+    if steps.size > _BINS and np.count_nonzero(steps < _SAME_STEP * steps.min()) < _RECURRING:
+        return None
+    return float(steps.min())
 
 
 def _block_variances(rows: NDArray[np.inexact[Any]]) -> NDArray[np.float64]:

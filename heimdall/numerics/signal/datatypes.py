@@ -237,7 +237,9 @@ def _scale(codes: npt.NDArray[Any], centre: float, full_scale: float, out: npt.N
     out[...] = codes
     if centre:
         out -= centre
-    out /= full_scale
+        out /= full_scale
+    else:
+        out *= 1 / full_scale  # Exact for a power of two, and twice as fast.
 
 
 def _require_finite(iq: npt.NDArray[np.complex64], first_channel: int, start: int) -> None:

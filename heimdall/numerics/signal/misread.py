@@ -150,8 +150,11 @@ def _saves(declared: _Reading, other: _Reading, least_saving: float) -> bool:
     # The histogram of a pair shows how its I and Q depend on each other, so the narrower reading may use that too.
     is_narrower = theirs.component_bytes < ours.component_bytes
     needed = (min(other.ordinary, other.along_axes + _FOR_AXES) if is_narrower else other.ordinary) + least_saving
+    if needed >= declared.ordinary:
+        return False
     # The few values of a generator's tone lie far apart in any order of their bytes, so their steps are chance.
-    if needed >= declared.ordinary or (ours.component_bytes == theirs.component_bytes and declared.is_few_wide_values):
+    # The two rails of an overdriven signal are small numbers in the other order.
+    if ours.component_bytes == theirs.component_bytes and (declared.is_few_wide_values or declared.are_both_overdriven):
         return False
     if is_narrower and not _may_be_pairs(declared, other):
         return False
@@ -170,8 +173,11 @@ def _may_be_pairs(declared: _Reading, narrower: _Reading) -> bool:
 def _may_be_halves(declared: _Reading) -> bool:
     """A constant envelope ties Q to I, so the two shrink as one wider number. But true halves are not alike.
 
-    Those of clipped values need equally many bits, and differ only in how loud they are.
+    Those of clipped values need equally many bits. If signed, they differ in how loud they are. If not, both seem to be
+    overdriven, but they reach their rails only together.
     """
+    if declared.are_both_overdriven:
+        return declared.is_clipped_together
     weaker, louder = declared.component_deviations
     return bool(np.ptp(declared.component_bits) >= _DISTINCT) or louder > _LOUDER * weaker
 
@@ -180,6 +186,13 @@ def _is_wrapped(declared: _Reading, other: _Reading) -> bool:
     """Return whether the other signedness explains the values. Their histogram is the same with both."""
     saved_bits = (declared.predicted - other.predicted) * declared.datatype.component_bytes
     return saved_bits > _WRAPPED and not declared.is_overdriven
+
+
+def _is_clipped(values: NDArray[np.float64]) -> bool:
+    """Return whether values pile up at their extremes, without thinning out beside them as weak noise would."""
+    from_rail = np.minimum(values - values.min(), values.max() - values)
+    at_rail, beside = np.count_nonzero(from_rail == 0), np.count_nonzero(from_rail == 1)
+    return bool(at_rail > _CLIPPED * from_rail.size and beside < _CLIPPED * at_rail)
 
 
 class _Reading:
@@ -248,10 +261,25 @@ class _Reading:
 
     @property
     def is_overdriven(self) -> bool:
-        """Whether the values pile up at their extremes, without thinning out beside them as weak noise would."""
-        from_rail = np.minimum(self._values - self._values.min(), self._values.max() - self._values)
-        at_rail, beside = np.count_nonzero(from_rail == 0), np.count_nonzero(from_rail == 1)
-        return bool(at_rail > _CLIPPED * from_rail.size and beside < _CLIPPED * at_rail)
+        """Whether I and Q, taken together, are clipped."""
+        return _is_clipped(self._values)
+
+    @property
+    def are_both_overdriven(self) -> bool:
+        """Whether I and Q are clipped, each by itself."""
+        return all(_is_clipped(part) for part, _ in self._components)
+
+    @property
+    def is_clipped_together(self) -> bool:
+        """Whether I and Q are at their rails in the same samples, and one of them stays loud in all others.
+
+        A receiver's I and Q often reach a rail one without the other, unless both fall silent between the pulses.
+        """
+        i, q = ((part == part.min()) | (part == part.max()) for part, _ in self._components)
+        unclipped = self._values[~(i & q)]
+        if np.count_nonzero(i ^ q) >= _CLIPPED * len(unclipped):
+            return False
+        return bool(unclipped.std(axis=0).max() > _LOUD * np.ptp(self._values) / 2)
 
     @cached_property
     def _components(self) -> list[tuple[NDArray[np.float64], float]]:

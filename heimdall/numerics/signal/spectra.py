@@ -1,15 +1,33 @@
 """Batched FFTs and power spectra for the signal searches."""
 
+from functools import lru_cache
+from typing import Final
+
 import numpy as np
 import scipy.fft
 from numpy.typing import NDArray
 
 from heimdall.numerics.signal.spectrogram.stft import frames_of
 
+_SMALL_MATRIX: Final = 2048
+"""Number of inputs times outputs up to which a matrix product is faster than an FFT."""
+
 
 def padded_fft(iq: NDArray[np.complex64], n_fft: int) -> NDArray[np.complex64]:
     """Return the DFT of each row of `iq`, zero-padded to `n_fft` points."""
     return np.asarray(scipy.fft.fft(iq, n_fft))
+
+
+def partial_dft(iq: NDArray[np.complex64], n_fft: int, bins: int) -> NDArray[np.complex64]:
+    """Return the first `bins` bins of `padded_fft`."""
+    if iq.shape[-1] * bins > _SMALL_MATRIX:
+        return padded_fft(iq, n_fft)[..., :bins]
+    return (iq.reshape(-1, iq.shape[-1]) @ _dft_matrix(iq.shape[-1], n_fft, bins)).reshape(*iq.shape[:-1], bins)
+
+
+@lru_cache(maxsize=256)
+def _dft_matrix(length: int, n_fft: int, bins: int) -> NDArray[np.complex64]:
+    return padded_fft(np.eye(length, dtype=np.complex64), n_fft)[:, :bins].copy()
 
 
 def pooled_power(iq: NDArray[np.complex64], window: NDArray[np.float32], hop: int, pooled: int) -> NDArray[np.float32]:

@@ -2,13 +2,13 @@
 
 import math
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import scipy.fft
 
 from heimdall.numerics.arrival.recordings import AlignedRecordings, Samples, Span, around
-from heimdall.numerics.arrival.searching.detection.ambiguity import Ambiguity, Detection
+from heimdall.numerics.arrival.searching.detection.ambiguity import Ambiguity, Correlation, Detection, detect
 from heimdall.numerics.arrival.searching.detection.survey import Proposal
 from heimdall.numerics.arrival.searching.measurement.delays import Delays, Detected, measure_delays
 from heimdall.numerics.arrival.spec import FALSE_ALARM, Band
@@ -131,6 +131,15 @@ class SearchSpec:
     crossing_s: float = math.inf
 
 
+class Opening(NamedTuple):
+    """The first test of a candidate signal in a part of the recordings. It correlates only the section `short`."""
+
+    proposal: Proposal
+    part: Span
+    short: Span
+    correlation: Correlation
+
+
 class Comparison:
     """Detects signals and measures their delays by correlating recordings, within a computation budget.
 
@@ -176,9 +185,17 @@ class Comparison:
         Longer sections are tried if a receiver misses the signal or has an ambiguous lag. The second strongest receiver
         is the first reference, because the strongest may owe its power to a local interferer.
         """
+        opening = self.opening(proposal, part)
+        return self.concluded(opening, *detect([opening.correlation]))
+
+    def opening(self, proposal: Proposal, part: Span) -> Opening:
+        """Prepare the first test of `detect`, so that it can be computed together with those of other jobs."""
         short = self._piece(proposal, part, _CLEAR_BINS if proposal.clear else _SHORT_BINS)
-        ambiguity = self._ambiguity(proposal, short)
-        best = self._test(ambiguity, proposal.receivers[1])
+        return Opening(proposal, part, short, self._charged(self._ambiguity(proposal, short), proposal.receivers[1]))
+
+    def concluded(self, opening: Opening, first: Detection) -> Detection:
+        """Do the rest of `detect`, given the result of its first test."""
+        (proposal, part, short, (ambiguity, *_)), best = opening, first
         if best.clear == len(self._recordings):
             return best
         medium, long = (self._piece(proposal, part, bins) for bins in (_MEDIUM_BINS, _LONG_BINS))
@@ -202,8 +219,12 @@ class Comparison:
         return best
 
     def _test(self, ambiguity: Ambiguity, reference: int) -> Detection:
+        return detect([self._charged(ambiguity, reference)])[0]
+
+    def _charged(self, ambiguity: Ambiguity, reference: int) -> Correlation:
+        """Charge a correlation to the computation budget."""
         self._cells_left -= ambiguity.cells
-        return ambiguity.detect(reference, self._spec.false_alarm / _TESTS)
+        return Correlation(ambiguity, reference, self._spec.false_alarm / _TESTS)
 
     def _piece(self, proposal: Proposal, part: Span, bins: int) -> Span:
         wanted = max(math.ceil(bins * self._recordings.rate_hz / proposal.width_hz), self._min_piece)
@@ -275,7 +296,7 @@ class Comparison:
         """
         best = None
         for piece in dict.fromkeys(self._piece(proposal, part, bins) for bins in (_SHORT_BINS, _LONG_BINS)):
-            found = self._ambiguity(proposal, piece).detect(rows[0], self._spec.false_alarm)
+            (found,) = detect([Correlation(self._ambiguity(proposal, piece), rows[0], self._spec.false_alarm)])
             if found.heard[rows].all():
                 best = replace(found, heard=np.isin(np.arange(len(found.heard)), rows))
                 if best.clear == len(rows):
@@ -291,7 +312,7 @@ class Comparison:
         """Return the receivers among `rows` that match the reference better with I and Q swapped."""
         iq = self._recordings.cut(*self._piece(proposal, self.anchor(proposal), _MEDIUM_BINS))
         both = np.concatenate([iq[[reference, *rows]], iq[rows].conj()])
-        found = self._prepared(proposal, both).detect(0, self._spec.false_alarm)
+        (found,) = detect([Correlation(self._prepared(proposal, both), 0, self._spec.false_alarm)])
         plain, mirrored = found.coherence[1:].reshape(2, -1)
         better = found.heard[1 + len(rows) :] & (mirrored > MIRROR_GAIN * plain)
         return [row for row, is_better in zip(rows, better, strict=True) if is_better]

@@ -27,8 +27,8 @@ import numpy as np
 from heimdall.numerics.arrival.bins import Floats, centred, largest, spread
 from heimdall.numerics.arrival.estimates import ArrivalEstimates
 from heimdall.numerics.arrival.recordings import AlignedRecordings, Span
-from heimdall.numerics.arrival.searching.comparison import Comparison, SearchSpec
-from heimdall.numerics.arrival.searching.detection.ambiguity import Detection
+from heimdall.numerics.arrival.searching.comparison import Comparison, Opening, SearchSpec
+from heimdall.numerics.arrival.searching.detection.ambiguity import Detection, detect
 from heimdall.numerics.arrival.searching.detection.survey import SHARE_OF_WORK, Proposal, SignalSurvey
 from heimdall.numerics.arrival.searching.detection.tuning import Spectra, frame_spectra, tuning_offsets_hz
 from heimdall.numerics.arrival.searching.faults import Fault, sample_faults, short_pulses
@@ -118,12 +118,13 @@ def _can_be_searched(recordings: AlignedRecordings) -> bool:
 
 
 def _first_attempts(searches: Sequence[_Search]) -> list[_Attempt]:
-    proposals = [next(search.proposals) for search in searches]
-    signals = [search.detected(proposal) for search, proposal in zip(searches, proposals, strict=True)]
+    openings = [search.opening() for search in searches]
+    firsts = detect([opening.correlation for opening in openings])
+    signals = list(map(_Search.detected, searches, openings, firsts, strict=True))
     delays = iter(measure_delays([signal for signal in signals if signal.found.count >= FEWEST_RECEIVERS]))
     return [
-        _Attempt(proposal, signal.found, next(delays) if signal.found.count >= FEWEST_RECEIVERS else None)
-        for proposal, signal in zip(proposals, signals, strict=True)
+        _Attempt(opening.proposal, signal.found, next(delays) if signal.found.count >= FEWEST_RECEIVERS else None)
+        for opening, signal in zip(openings, signals, strict=True)
     ]
 
 
@@ -224,14 +225,20 @@ class _Search:
         assert chosen is not None, "the whole band is always proposed"
         return best or _nothing(self._recordings, self._spec), chosen
 
-    def detected(self, proposal: Proposal) -> Detected:
-        """Test which receivers detect a candidate signal in its strongest part."""
-        anchor = self._compare.anchor(proposal)
-        return Detected(self._recordings, anchor, proposal.bands, self._compare.detect(proposal, anchor))
+    def opening(self) -> Opening:
+        """Prepare the first test of the next candidate signal, in its strongest part."""
+        proposal = next(self.proposals)
+        return self._compare.opening(proposal, self._compare.anchor(proposal))
+
+    def detected(self, opening: Opening, first: Detection) -> Detected:
+        """Test which receivers detect that signal, given the result of the first test."""
+        found = self._compare.concluded(opening, first)
+        return Detected(self._recordings, opening.part, opening.proposal.bands, found)
 
     def attempt(self, proposal: Proposal) -> _Attempt:
         """Try to detect a candidate signal, and to measure its delays, in its strongest part."""
-        _, anchor, _, detection = self.detected(proposal)
+        anchor = self._compare.anchor(proposal)
+        detection = self._compare.detect(proposal, anchor)
         return _Attempt(proposal, detection, self._compare.delays(proposal, anchor, detection))
 
     def retuned(self, found: FoundSignal, proposal: Proposal, spectra: Spectra) -> _Search | None:

@@ -14,6 +14,7 @@ See "Detection" in docs/methods.md for the score of a peak and its threshold.
 """
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
@@ -24,6 +25,9 @@ import scipy.fft
 from heimdall.numerics.arrival.bins import TINY, Floats, bins_within, take_bins, tapered, tukey
 from heimdall.numerics.arrival.recordings import Samples
 from heimdall.numerics.arrival.spec import Band
+from heimdall.numerics.arrival.stacks import in_stacks, stacked, unstacked
+from heimdall.numerics.signal.spectra import partial_dft
+from heimdall.numerics.signal.spectrogram.stft import frames_of
 
 _TAPER: Final = 0.5
 """Tapered fraction of the Tukey window. It limits leakage from tones while giving most samples full weight."""
@@ -117,8 +121,34 @@ class Detection:
         return replace(self, lag_s=lags_s, offset_hz=offsets_hz)
 
 
+class Grid(NamedTuple):
+    """The lags and frequency offsets at which a cross-ambiguity function is computed.
+
+    Attributes:
+        reach: the greatest lag, in samples.
+        segment: the length of a segment.
+        segments: the number of segments.
+        n_fft: the length of a segment's DFT, at least `segment + 2 * reach`.
+    """
+
+    reach: int
+    segment: int
+    segments: int
+    n_fft: int
+
+    @property
+    def lags(self) -> int:
+        """The number of lags, which are half a sample apart."""
+        return 4 * self.reach + 1
+
+    @property
+    def offsets(self) -> int:
+        """The number of frequency offsets, which is the length of the DFT over the segments."""
+        return scipy.fft.next_fast_len(2 * self.segments) if self.segments > 1 else 1
+
+
 class Ambiguity:
-    """Computes cross-ambiguity functions for a section of the recordings, with any receiver as the reference.
+    """A section of the recordings, prepared for cross-ambiguity functions with any receiver as the reference.
 
     Args:
         iq: samples of shape (receivers, samples).
@@ -127,6 +157,7 @@ class Ambiguity:
         max_cells: upper limit for `cells`. If it would be exceeded, only the middle of the section is used.
 
     Attributes:
+        rate_hz: the sample rate of `baseband`.
         cells: total number of DFT points, to which the run time of `detect` is proportional.
     """
 
@@ -144,28 +175,51 @@ class Ambiguity:
         duration_s = n_samples / rate_hz
         segments = max(math.ceil(max_offset_hz * duration_s / _CYCLES), _MIN_SEGMENTS) if max_offset_hz else 1
         size = scipy.fft.next_fast_len(max(len(inside), min(segments, n_samples)))
-        self._baseband, self._filled = whitened_baseband(iq, tukey(n_samples, _TAPER), first_bin, inside, size)
-        self._rate_hz = size / duration_s
-        self._reach = min(math.ceil(max_lag_s * self._rate_hz) + 1, size // 2)
-        self._segment = max(size // segments, 1)
-        self._n_fft = scipy.fft.next_fast_len(self._segment + 2 * self._reach)
-        self._segments = max(1, min(size // self._segment, max_cells // (count * self._n_fft)))
-        self.cells = count * self._segments * self._n_fft
+        self.baseband = whitened_baseband(iq, tukey(n_samples, _TAPER), first_bin, inside, size)
+        self.rate_hz = size / duration_s
+        reach = min(math.ceil(max_lag_s * self.rate_hz) + 1, size // 2)
+        segment = max(size // segments, 1)
+        n_fft = scipy.fft.next_fast_len(segment + 2 * reach)
+        self.grid = Grid(reach, segment, max(1, min(size // segment, max_cells // (count * n_fft))), n_fft)
+        self.cells = count * self.grid.segments * n_fft
 
-    def detect(self, reference: int, false_alarm: float) -> Detection:
-        """Correlate every recording with the reference, with the given false-alarm probability per receiver."""
-        offsets = scipy.fft.next_fast_len(2 * self._segments) if self._segments > 1 else 1
-        peaks = ambiguity_peaks(
-            self._baseband, self._filled, reference, self._reach, self._segment, self._segments, self._n_fft, offsets
-        )
-        heard = peaks.score > math.log(offsets * (4 * self._reach + 1) / false_alarm)
-        heard[reference] = False
-        ambiguity_s2 = np.where(heard, peaks.lag_variance / self._rate_hz**2, 0.0)
-        heard[reference] = np.count_nonzero(heard) > 0
-        lag_s, offset_hz = peaks.lag / self._rate_hz, peaks.cycles * (self._rate_hz / self._segment)
-        lag_s[reference] = offset_hz[reference] = 0.0
-        bins = round(self._segments * self._segment * float(self._filled[reference]))
-        return Detection(reference, lag_s, offset_hz, ambiguity_s2, peaks.coherence, heard, bins)
+
+class Correlation(NamedTuple):
+    """A correlation of every recording with the reference, to be tested with a false-alarm probability per receiver."""
+
+    ambiguity: Ambiguity
+    reference: int
+    false_alarm: float
+
+
+def detect(correlations: Sequence[Correlation]) -> list[Detection]:
+    """Compute and test the correlations of several signals."""
+    return in_stacks(
+        _detect,
+        correlations,
+        shape=lambda each: (each.ambiguity.baseband.samples.shape, each.ambiguity.grid),
+        size=lambda each: each.ambiguity.cells,
+    )
+
+
+def _detect(correlations: Sequence[Correlation]) -> list[Detection]:
+    baseband = stacked([each.ambiguity.baseband for each in correlations])
+    references = np.array([each.reference for each in correlations])
+    peaks = ambiguity_peaks(baseband, references, correlations[0].ambiguity.grid)
+    return list(map(_tested, correlations, unstacked(peaks), strict=True))
+
+
+def _tested(correlation: Correlation, peaks: Peaks) -> Detection:
+    ambiguity, reference, false_alarm = correlation
+    grid, rate_hz = ambiguity.grid, ambiguity.rate_hz
+    heard = peaks.score > math.log(grid.offsets * grid.lags / false_alarm)
+    heard[reference] = False
+    ambiguity_s2 = np.where(heard, peaks.lag_variance / rate_hz**2, 0.0)
+    heard[reference] = np.count_nonzero(heard) > 0
+    lag_s, offset_hz = peaks.lag / rate_hz, peaks.cycles * (rate_hz / grid.segment)
+    lag_s[reference] = offset_hz[reference] = 0.0
+    bins = round(grid.segments * grid.segment * float(ambiguity.baseband.filled[reference]))
+    return Detection(reference, lag_s, offset_hz, ambiguity_s2, peaks.coherence, heard, bins)
 
 
 class Baseband(NamedTuple):
@@ -213,62 +267,65 @@ class Peaks(NamedTuple):
     lag_variance: Floats
 
 
-def ambiguity_peaks(  # noqa: PLR0913, PLR0917
-    baseband: Samples, filled: Floats, reference: int, reach: int, segment: int, segments: int, n_fft: int, offsets: int
-) -> Peaks:
+def ambiguity_peaks(baseband: Baseband, reference: npt.NDArray[np.intp], grid: Grid) -> Peaks:
     """Find each receiver's lag and frequency offset relative to the reference, using the central samples.
 
-    Args:
-        reach: the greatest lag, in samples.
-        segment: the length of a segment.
-        segments: the number of segments.
-        n_fft: the length of a segment's DFT, at least `segment + 2 * reach`.
-        offsets: the length of the DFT over the segments.
+    All arrays have a first axis for the signals.
     """
-    count, size = baseband.shape
-    start = (size - segments * segment) // 2
-    times, used = start + np.arange(segments * segment), baseband[:, start : start + segments * segment]
-    extended = baseband[reference].take(times[::segment, None] + np.arange(-reach, n_fft - reach), mode="wrap")
-    rows, lags = np.arange(count), 4 * reach + 1
-    surface = _surface(used.reshape(count, segments, segment), extended, offsets, lags)
+    (samples, filled), (reach, segment, segments, n_fft) = baseband, grid
+    (signals, count, size), lags, offsets = samples.shape, grid.lags, grid.offsets
+    of_reference = np.arange(signals), reference
+    start, length = (size - segments * segment) // 2, segments * segment
+    used = samples[..., start : start + length]
 
+    # The reference is extended on both sides, and wraps around. An interpolated lag may exceed the reach by a sample.
+    margin = reach + 1
+    times = np.arange(start - margin, start + length + n_fft - segment)
+    extended = samples[of_reference].take(times, axis=-1, mode="wrap")
+    frames = frames_of(extended[:, 1:], n_fft, segment)[:, :segments]
+    surface = np.empty((signals, offsets, count, lags), np.float32)
+    for index in range(signals):
+        _surface(used[index].reshape(count, segments, segment), frames[index], out=surface[index])
+
+    signal, rows = np.arange(signals)[:, None], np.arange(count)
     profile = surface.max(axis=1)
     column = profile.argmax(axis=-1)
-    turn = surface[rows, :, column].argmax(axis=-1)
-    peak = profile[rows, column].astype(np.float64)
-    near = np.array([[-1], [1]])
-    lag = reach - (column + vertex(peak, surface[rows, turn, (column + near) % lags])) / 2
-    cycles = (turn + vertex(peak, surface[rows, (turn + near) % offsets, column])) / offsets
+    by_offset = surface[signal, :, rows, column]
+    turn = by_offset.argmax(axis=-1)
+    by_lag = surface[signal, turn, rows]
+    peak = profile[signal, rows, column].astype(np.float64)
+    near = np.array([[[-1]], [[1]]])
+    lag = reach - (column + vertex(peak, by_lag[signal, rows, (column + near) % lags])) / 2
+    cycles = (turn + vertex(peak, by_offset[signal, rows, (turn + near) % offsets])) / offsets
 
     # The variance of A by chance is the sum of both powers' product, also if the noise comes in clicks.
     power, square = np.square(np.abs(used)), np.square(peak / n_fft)
-    other = np.square(np.abs(baseband[reference])).take(times - np.rint(lag).astype(np.intp)[:, None], mode="wrap")
-    score = square * np.maximum(filled, filled[reference]) / (np.vecdot(power, other) + TINY)
+    shifted = frames_of(np.square(np.abs(extended)), length, 1)
+    other = shifted[signal, margin - np.rint(lag).astype(np.intp)]
+    score = square * np.maximum(filled, filled[of_reference][:, None]) / (np.vecdot(power, other) + TINY)
     coherence = np.sqrt(square / (power.sum(axis=-1) * other.sum(axis=-1) + TINY))
 
     # The difference of two peaks has the sigma peak/√score.
     within_noise = 1 - _RIVAL_SIGMAS / np.sqrt(score + TINY)
     above_noise = np.sqrt(math.log(offsets * lags / _FAINT_BY_CHANCE) / (score + TINY))
-    least = np.minimum(np.maximum(within_noise, above_noise), _RIVAL)[:, None]
-    scale = 1 / (peak[:, None] + TINY)
-    in_half_lags = _rival_variance(profile * scale, surface[rows, turn] * scale, column, least)
-    return Peaks(lag, cycles - np.rint(cycles), score, coherence, in_half_lags / 4)
+    least = np.minimum(np.maximum(within_noise, above_noise), _RIVAL).reshape(-1, 1)
+    scale = 1 / (peak.reshape(-1, 1) + TINY)
+    highest, at_own_offset = profile.reshape(-1, lags) * scale, by_lag.reshape(-1, lags) * scale
+    in_half_lags = _rival_variance(highest, at_own_offset, column.ravel(), least)
+    return Peaks(lag, cycles - np.rint(cycles), score, coherence, in_half_lags.reshape(signals, count) / 4)
 
 
-def _surface(segments: Samples, reference: Samples, offsets: int, lags: int) -> npt.NDArray[np.float32]:
-    """Return the magnitude of the cross-ambiguity function, scaled by `n_fft`, at half-sample lags.
+def _surface(segments: Samples, reference: Samples, out: npt.NDArray[np.float32]) -> None:
+    """Write the magnitude of the cross-ambiguity function, scaled by `n_fft`, at half-sample lags.
 
-    `segments` has shape (receivers, segments, length), and `reference` has shape (segments, n_fft). The result has
-    shape (receivers, offsets, lags).
+    `segments` has shape (receivers, segments, length), and `reference` has shape (segments, n_fft). `out` has shape
+    (offsets, receivers, lags).
     """
-    n_fft = reference.shape[-1]
-    products = scipy.fft.fft(segments, n_fft)
-    products *= scipy.fft.fft(reference, overwrite_x=True).conj()
-    by_lag = scipy.fft.fft(products, 2 * n_fft)[:, :, :lags]
-    if offsets > 1:
-        by_lag = scipy.fft.fft(by_lag, offsets, axis=1)
-    magnitude: npt.NDArray[np.float32] = np.abs(by_lag)
-    return magnitude
+    n_fft, (offsets, _, lags) = reference.shape[-1], out.shape
+    products = partial_dft(segments.swapaxes(0, 1), n_fft, n_fft)
+    products *= partial_dft(reference, n_fft, n_fft).conj()[:, None]
+    by_lag = partial_dft(products, 2 * n_fft, lags)
+    np.abs(scipy.fft.fft(by_lag, offsets, axis=0) if offsets > 1 else by_lag, out=out)
 
 
 def _rival_variance(profile: Floats, own: Floats, column: npt.NDArray[np.intp], least: Floats) -> Floats:

@@ -65,7 +65,7 @@ class MeanSpectra(NamedTuple):
 
 def mean_spectra(power: Levels) -> MeanSpectra:
     """Average spectrograms (R, rows, bins) over time, and find each receiver's noise floor."""
-    mean = power.sum(axis=1) / power.shape[1]
+    mean: Levels = np.full(power.shape[1], 1 / power.shape[1], np.float32) @ power
     floor = np.maximum(quantile(mean, _FLOOR_QUANTILE), _MIN_FLOOR * mean.max(axis=-1))
     gain = (1 / np.maximum(floor, TINY))[:, None]
     return MeanSpectra(mean * gain, gain, float(mean.sum()))

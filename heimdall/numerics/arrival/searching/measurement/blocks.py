@@ -10,8 +10,9 @@ import numpy as np
 import numpy.typing as npt
 import scipy.fft
 
-from heimdall.numerics.arrival.bins import Floats, phasors, take_bins, tukey
+from heimdall.numerics.arrival.bins import Floats, phasors, take_bins, tapered, tukey
 from heimdall.numerics.arrival.recordings import AlignedRecordings, Samples
+from heimdall.numerics.arrival.stacks import CACHED_VALUES
 from heimdall.numerics.signal.spectrogram.stft import frames_of
 
 _BLOCK_BINS: Final = 256
@@ -53,10 +54,10 @@ Tones are detected by comparison with the group's median power, so a tone of up 
 """
 _GROUP_SCORE: Final = 15.0
 """Integrated SNR that a frequency group needs for its phase error to be small and nearly Gaussian."""
-CACHED_SAMPLES: Final = 1 << 17
-"""Number of samples transformed at a time. They take 1 MiB, which fits into the CPU cache."""
 _LANES: Final = 4
 """Number of DFTs that scipy computes together in one SIMD register."""
+_NO_BUFFER: Final = 16
+"""The smallest buffer that numpy allows. Into a larger one, it would copy overlapping frames before it multiplies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,10 +118,10 @@ class Blocks:
             spectra = block_spectra(iq, windows[rows], self.hop, bins.start, len(bins))
             return spectra.reshape(len(iq), count, self.groups, -1)
 
-        row_step = CACHED_SAMPLES // (self.count * self.size)
+        row_step = CACHED_VALUES // (self.count * self.size)
         if row_step >= len(starts):
             return piece(slice(None), 0, self.count)
-        block_step = self.count if row_step else _LANES * max(1, CACHED_SAMPLES // (_LANES * self.size))
+        block_step = self.count if row_step else _LANES * max(1, CACHED_VALUES // (_LANES * self.size))
         row_step = max(row_step, 1)
         found = np.empty((len(starts), self.count, self.groups, len(bins) // self.groups), np.complex64)
         for top, first in itertools.product(range(0, len(starts), row_step), range(0, self.count, block_step)):
@@ -131,7 +132,7 @@ class Blocks:
 
 def mixing_windows(window: npt.NDArray[np.float32], turns_per_sample: Floats) -> Samples:
     """Return one complex window per receiver, which also shifts the frequency by its `turns_per_sample`."""
-    windows: Samples = phasors(np.zeros(len(turns_per_sample)), turns_per_sample, len(window)) * window
+    windows: Samples = tapered(phasors(np.zeros(len(turns_per_sample)), turns_per_sample, len(window)), window)
     return windows
 
 
@@ -141,7 +142,7 @@ def block_spectra(iq: Sequence[Samples], windows: Samples, hop: int, first_bin: 
     Each receiver has its own window.
     """
     size = windows.shape[1]
-    blocks = np.empty((len(iq), (len(iq[0]) - size) // hop + 1, size), np.complex64)
-    for samples, window, out in zip(iq, windows, blocks, strict=True):
-        np.multiply(frames_of(samples, size, hop), window, out=out)
+    with np.errstate():  # Leaving the block restores the buffer's size.
+        np.setbufsize(_NO_BUFFER)
+        blocks = np.multiply(frames_of(np.array(iq), size, hop), windows[:, None], order="C")
     return take_bins(scipy.fft.fft(blocks, overwrite_x=True), first_bin, bins)

@@ -1,20 +1,21 @@
 """Scale, weight and sum the cells of block spectra. A cell is one group of neighbouring bins in one block.
 
-Spectra have the shape (H, B, J, bins): H receivers, of which the first is the reference, B blocks and J groups.
+Spectra have the shape (S, H, B, J, bins): S signals, H receivers, of which the first is the reference, B blocks and J
+groups. The shapes below omit the first axis, which all arrays have.
 """
 
-import math
 from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 
-from heimdall.numerics.arrival.bins import TINY, Floats, phasor
+from heimdall.numerics.arrival.bins import TINY, Floats, phasor, phasors
 from heimdall.numerics.arrival.recordings import Samples
-from heimdall.numerics.arrival.searching.measurement.blocks import CACHED_SAMPLES
+from heimdall.numerics.arrival.stacks import CACHED_VALUES
 
 Reals = npt.NDArray[np.float32]
 Indices = npt.NDArray[np.intp]
+Mask = npt.NDArray[np.bool_]
 Complexes = npt.NDArray[np.complex128]
 
 MAX_SNR: Final = 1e5
@@ -69,22 +70,22 @@ class Groups(NamedTuple):
     centroid: Floats
 
 
-def normalise_groups(spectra: Samples, inside: Reals, first_bin: int, turns_per_bin: Floats) -> Groups:
+def normalise_groups(spectra: Samples, inside: Reals, first_bin: Floats, turns_per_bin: Floats) -> Groups:
     """Normalise spectra in place: zero constant tones, remove delays, and scale each group to unit power.
 
     Args:
         inside: 1 for each bin within the bands, and 0 for each bin to clear (J · bins,).
+        first_bin: the number of the first of those bins (1,).
         turns_per_bin: the slope of the phase that removes each receiver's delay (H,).
     """
-    receivers, blocks, groups, _ = spectra.shape
-    power, kept = _power_without_lines(spectra.reshape(receivers, blocks, -1), inside, groups)
+    groups, bins = spectra.shape[-2], inside.shape[-1]
+    power, kept = _power_without_lines(spectra.reshape(*spectra.shape[:3], -1), inside, groups)
     total = power.sum(axis=-1) + np.float32(TINY)
-    place = np.arange(len(inside), dtype=np.float64).reshape(kept.shape)
-    factors = phasor(turns_per_bin[:, None, None] * (first_bin + place))
-    factors *= kept / np.sqrt(total)[:, :, None]
-    spectra *= factors[:, None]
-    reference = power[0].astype(np.float64) + TINY
-    centroid = np.vecdot(reference, place) / (reference.sum(axis=-1) * len(inside)) - 0.5
+    factors = phasors(turns_per_bin * first_bin, turns_per_bin, bins).reshape(power.shape)
+    factors *= kept[:, None] / np.sqrt(total)[..., None]
+    spectra *= factors[:, :, None]
+    reference, place = power[:, 0].astype(np.float64) + TINY, np.arange(bins, dtype=np.float64).reshape(groups, -1)
+    centroid = np.vecdot(reference, place) / (reference.sum(axis=-1) * bins) - 0.5
     return Groups(factors, total, _effective_bins(power, total, kept), centroid)
 
 
@@ -95,26 +96,31 @@ def _power_without_lines(spectra: Samples, inside: Reals, groups: int) -> tuple[
     (receivers, blocks, bins). The power has shape (receivers, groups, bins per group), and the mask has the last two of
     these axes.
     """
+    signals, receivers = spectra.shape[:2]
     parts = spectra.view(np.float32)
-    squares = np.einsum("rbk,rbk->rk", parts, parts)
-    power = (squares[:, ::2] + squares[:, 1::2]).reshape(len(spectra), groups, -1)
-    median = np.sort(power, axis=-1)[:, :, power.shape[-1] // 2, None]
-    lines = (power > _LINE * median).any(axis=0).ravel()
-    if lines.any():
-        blocks_on = np.square(np.abs(spectra[:, :, lines]).sum(axis=1)) / (
-            power.reshape(len(power), -1)[:, lines] + TINY
-        )
-        lines[lines] = blocks_on.max(axis=0) >= _STEADY_LINE * spectra.shape[1]
+    squares = np.einsum("srbk,srbk->srk", parts, parts)
+    by_bin = squares[..., ::2] + squares[..., 1::2]
+    power = by_bin.reshape(signals, receivers, groups, -1)
+    median = np.sort(power, axis=-1)[..., power.shape[-1] // 2, None]
+    lines = (power > _LINE * median).any(axis=1).reshape(signals, -1)
+    kept = (inside * ~_near_steady(lines, spectra, by_bin) if lines.any() else inside).reshape(signals, groups, -1)
+    return power * kept[:, None], kept
+
+
+def _near_steady(lines: Mask, spectra: Samples, power: Reals) -> Mask:
+    """Return the bins in or next to those `lines` that are constant tones, and not hops."""
+    blocks, (signal, line) = spectra.shape[2], lines.nonzero()
+    blocks_on = np.square(np.abs(spectra[signal, :, :, line]).sum(axis=-1)) / (power[signal, :, line] + TINY)
+    lines[signal, line] = blocks_on.max(axis=-1) >= _STEADY_LINE * blocks
     near = lines.copy()
-    near[1:] |= lines[:-1]
-    near[:-1] |= lines[1:]
-    kept = (inside * ~near).reshape(groups, -1)
-    return power * kept, kept
+    near[:, 1:] |= lines[:, :-1]
+    near[:, :-1] |= lines[:, 1:]
+    return near
 
 
 def _effective_bins(power: Reals, total: Reals, kept: Reals) -> Floats:
     """Return the effective number of bins in each group. At a filter's edge, only a few bins carry power."""
-    share = (power / total[:, :, None]).mean(axis=0, dtype=np.float64)
+    share = np.einsum("srjk,srj->sjk", power, 1 / total).astype(np.float64) / power.shape[1]
     effective: Floats = np.minimum(kept.sum(axis=-1), _EVEN / (np.vecdot(share, share) + TINY))
     return effective
 
@@ -122,24 +128,24 @@ def _effective_bins(power: Reals, total: Reals, kept: Reals) -> Floats:
 class Cells(NamedTuple):
     """The weighted cross-spectra of H receivers with the reference, in B time blocks and J frequency groups.
 
-    P of the blocks contain the signal. A cell is one group in one block.
+    A cell is one group in one block.
 
     Attributes:
         coherence: each block's squared coherence with the reference (H, B).
         loud: 1 for the blocks that are not pauses, otherwise 0 (H, B).
         mean_weight: the mean of the blocks' weights, from 0 to 1.
         sweep: how much the reference looks like a chirp, from 0 to 1.
-        number: the blocks that hold the signal (P,).
-        cross: their cells (H, P, J), scaled so that the magnitude is the reciprocal variance of a cell's phase.
+        present: whether each block holds the signal (B,).
+        cross: the cells (H, B, J), scaled so that the magnitude is the reciprocal variance of a cell's phase.
         floor: the variance of the imaginary part of a cell without the signal (H, J).
-        block_factor: weights the spectrum of a block, and removes its rough frequency offset (H, P).
+        block_factor: weights the spectrum of a block, and removes its rough frequency offset (H, B).
     """
 
     coherence: Floats
     loud: Floats
-    mean_weight: float
-    sweep: float
-    number: Indices
+    mean_weight: Floats
+    sweep: Reals
+    present: Mask
     cross: Complexes
     floor: Floats
     block_factor: Samples
@@ -152,30 +158,29 @@ def weighted_cells(spectra: Samples, values: Floats, turns_per_hop: Floats) -> C
         values: the number of independent values in each group (J,).
         turns_per_hop: the rotation from block to block that removes each rough frequency offset (H,).
     """
-    blocks, parts = spectra.shape[1], spectra.view(np.float32)
-    cross, power = np.vecdot(spectra[0], spectra), np.vecdot(parts, parts) + np.float32(TINY)
+    blocks, parts = spectra.shape[2], spectra.view(np.float32)
+    cross, power = np.vecdot(spectra[:, :1], spectra), np.vecdot(parts, parts) + np.float32(TINY)
     block_power = power.sum(axis=-1)
-    coherence = np.square(np.abs(cross.sum(axis=-1)) / np.sqrt(block_power[0])) / block_power
-    weight = _block_weights(coherence[1:], block_power[1:])
-    number, mean_weight = weight.nonzero()[0], float(weight.sum()) / blocks
-    present = number if len(number) < blocks else slice(None)  # A slice copies nothing.
-    loud = block_power > _LOUD * (block_power @ weight)[:, None] / (mean_weight * blocks)
+    coherence = np.square(np.abs(cross.sum(axis=-1)) / np.sqrt(block_power[:, :1])) / block_power
+    weight = _block_weights(coherence[:, 1:], block_power[:, 1:])[:, None]
+    mean_weight = weight.sum(axis=-1, keepdims=True, dtype=np.float64) / blocks
+    loud = block_power > _LOUD * np.vecdot(block_power, weight)[..., None] / (mean_weight * blocks)
 
     # Hannan and Thomson's weights, from the cells' magnitudes because their phases are not known yet.
-    group_amplitude = np.sqrt(weight @ power, dtype=np.float64)
-    norm = group_amplitude[0] * group_amplitude
-    magnitude = (weight @ np.abs(cross)) / norm
+    group_amplitude = np.sqrt(np.vecmat(weight, power), dtype=np.float64)
+    norm, values = group_amplitude[:, :1] * group_amplitude, values[:, None]
+    magnitude = np.vecmat(weight, np.abs(cross)) / norm
     gain = 2 * mean_weight * values * magnitude / (np.maximum(1 - np.square(magnitude), 1 / MAX_SNR) * norm)
-    advance = phasor(turns_per_hop[:, None] * number)
+    advance = phasor(turns_per_hop[..., None] * np.arange(blocks))
     return Cells(
         coherence=coherence.astype(np.float64),
-        loud=(loud[0] & loud).astype(np.float64),
-        mean_weight=mean_weight,
-        sweep=_sweep(spectra[0]),
-        number=number,
-        cross=cross[:, present] * (advance * weight[present])[:, :, None] * gain[:, None],
+        loud=(loud[:, :1] & loud).astype(np.float64),
+        mean_weight=mean_weight[:, 0],
+        sweep=_sweep(spectra[:, 0]),
+        present=weight[:, 0] > 0,
+        cross=cross * (advance * weight)[..., None] * gain[:, :, None],
         floor=np.square(magnitude) * (values / (2 * blocks)),
-        block_factor=advance * np.sqrt(weight[present]),
+        block_factor=advance * np.sqrt(weight),
     )
 
 
@@ -186,34 +191,36 @@ def _block_weights(coherence: Reals, power: Reals) -> Reals:
         coherence: each other receiver's squared coherence with the reference, of shape (receivers - 1, blocks).
         power: the power of those receivers, of the same shape.
     """
-    total = coherence.sum(axis=0)
-    present = total >= _PRESENT * total.max()
-    rest = np.maximum((power * (1 - coherence)).sum(axis=0), np.float32(TINY))
-    usual = np.sort(rest[present])[np.count_nonzero(present) // 2]
+    total = coherence.sum(axis=1)
+    present = total >= _PRESENT * total.max(axis=-1, keepdims=True)
+    rest = np.maximum((power * (1 - coherence)).sum(axis=1), np.float32(TINY))
+    usual = np.sort(np.where(present, rest, np.inf))[np.arange(len(rest)), present.sum(axis=-1) // 2, None]
     weight: Reals = np.minimum(_CRASH * usual / rest, 1) * present
     return weight
 
 
-def _sweep(spectra: Samples) -> float:
+def _sweep(spectra: Samples) -> Reals:
     """Measure how much a signal resembles a chirp, given spectra of shape (blocks, frequency groups, bins).
 
     A chirp reaches each frequency group at a different time t, measured as a fraction of the block length. The result
     is the RMS of sin(2π·t) over the groups.
     """
     # The phase from one bin to the next is the time at which their power comes.
-    sines = np.vecdot(spectra[..., :-1], spectra[..., 1:]).imag.sum(axis=0)
-    return math.sqrt(sines @ sines / len(sines))
+    sines = np.vecdot(spectra[..., :-1], spectra[..., 1:]).imag.sum(axis=1)
+    sweep: Reals = np.sqrt(np.vecdot(sines, sines) / sines.shape[-1])
+    return sweep
 
 
 def cell_centroids(spectra: Samples, timed: Samples) -> Floats:
-    """Return the power centroid of each cell in frequency and in time, with shape (2, blocks, groups).
+    """Return the power centroid of each cell in frequency and in time, with shape (2, signals, blocks, groups).
 
     Args:
         spectra: one receiver's spectra, of shape (blocks, groups, bins). Frequencies are measured in bandwidths from
             the centre of the band.
         timed: the same spectra, computed with a time-weighted window.
     """
-    place = np.arange(spectra[0].size, dtype=np.float32).reshape(spectra.shape[1:]) / spectra[0].size - 0.5
+    bins = spectra[0, 0].size
+    place = np.arange(bins, dtype=np.float32).reshape(spectra.shape[2:]) / bins - 0.5
     moments: Floats = np.vecdot(spectra, np.array([spectra, spectra * place, timed])).real.astype(np.float64)
     centroids: Floats = moments[1:] / (moments[0] + TINY)
     return centroids
@@ -229,21 +236,20 @@ class Coherences(NamedTuple):
     log_amplitude: Floats
 
 
-def pair_coherences(
-    spectra: Samples, number: Indices, block_factor: Samples, rotation: Samples, group_power: Reals
-) -> Coherences:
+def pair_coherences(spectra: Samples, factors: Samples, group_power: Reals) -> Coherences:
     """Compute the coherence of every receiver pair, by aligning phases and summing over the blocks.
 
-    `number` and `block_factor` come from `Cells`, `rotation` from a `PhaseTrack`, and `group_power` from `Groups`.
+    `factors` weights and turns each cell (H, B, J). `group_power` comes from `Groups`.
     """
-    receivers, blocks, groups, _ = spectra.shape
-    factors = np.zeros((groups, receivers, blocks, 1), np.complex64)
-    factors[:, :, number, 0] = rotation.transpose(2, 0, 1) * block_factor
-    by_group = spectra.transpose(2, 0, 1, 3)
-    products, step = np.empty((groups, receivers, receivers), np.complex128), max(1, CACHED_SAMPLES // by_group[0].size)
-    for some in (slice(first, first + step) for first in range(0, groups, step)):
-        turned = np.multiply(by_group[some], factors[some], order="C").reshape(len(products[some]), receivers, -1)
-        products[some] = np.vecdot(turned[:, None], turned[:, :, None])
-    amplitude = np.sqrt(products.diagonal(axis1=1, axis2=2).real + TINY)
-    coherence = products / (amplitude[:, :, None] * amplitude[:, None, :])
-    return Coherences(coherence, np.log(amplitude * np.sqrt(group_power.T)))
+    signals, receivers, blocks, groups, bins = spectra.shape
+    by_group, factors = spectra.transpose(0, 3, 1, 2, 4), factors.transpose(0, 3, 1, 2)[..., None]
+    products = np.empty((signals, groups, receivers, receivers), np.complex128)
+    step = max(1, CACHED_VALUES // by_group[:, 0].size)
+    for first in range(0, groups, step):
+        some = np.s_[:, first : first + step]
+        turned = np.multiply(by_group[some], factors[some], order="C").reshape(signals, -1, receivers, blocks * bins)
+        products[some] = np.vecdot(turned[:, :, None], turned[:, :, :, None])
+    amplitude = np.sqrt(products.diagonal(axis1=2, axis2=3).real + TINY)
+    scale = 1 / amplitude
+    products *= scale[..., None] * scale[..., None, :]
+    return Coherences(products, np.log(amplitude * np.sqrt(group_power.mT)))

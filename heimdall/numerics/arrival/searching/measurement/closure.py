@@ -10,7 +10,8 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from heimdall.numerics.arrival.bins import TINY, Floats
-from heimdall.numerics.arrival.searching.measurement.cells import MAX_SNR, Complexes
+from heimdall.numerics.arrival.searching.measurement.cells import MAX_SNR, Complexes, Indices
+from heimdall.numerics.arrival.searching.measurement.pairs import pairs_of
 
 _CHI2_PER_GROUP: Final = 2
 _CHI2_MARGIN: Final = 20
@@ -73,14 +74,22 @@ def has_second_transmitter(coherence: Complexes, values: Floats, misfit: Floats,
     significant = triangles.chi2 > _CHI2_PER_GROUP * groups + _CHI2_MARGIN
     large = triangles.phase_rad2 > _MIN_CLOSURE_RAD**2
     ripple_rad2 = (misfit - _CHANCE_MISFIT) / mean_weight
-    rippled = np.maximum(ripple_rad2[:, :1, 1:], ripple_rad2[:, 1:, 1:]) > _MIN_RIPPLE_RAD**2
-    return [bool(pairs.any()) for pairs in apart | (significant & (large | rippled))]
+    b, c = _others(coherence.shape[-1])
+    rippled = np.max([ripple_rad2[:, 0, b], ripple_rad2[:, 0, c], ripple_rad2[:, b, c]], axis=0) > _MIN_RIPPLE_RAD**2
+    are_mixed: list[bool] = (apart | (significant & (large | rippled))).any(axis=-1).tolist()
+    return are_mixed
+
+
+def _others(receivers: int) -> tuple[Indices, Indices]:
+    """Return the rows b and c of each triangle: the pairs without the reference."""
+    first, second, _ = pairs_of(receivers)
+    return first[receivers - 1 :], second[receivers - 1 :]
 
 
 class Triangles(NamedTuple):
     """Closure statistics for each triangle of the reference a and two other receivers b and c.
 
-    Each array covers all frequency groups, and has shape (signals, receivers - 1, receivers - 1).
+    Each array covers all frequency groups, and has shape (signals, triangles).
 
     Attributes:
         chi2: χ² of the closure's imaginary part.
@@ -97,10 +106,12 @@ class Triangles(NamedTuple):
 
 def closure_statistics(coherence: Complexes, values: Floats) -> Triangles:
     """Compute closure statistics. The arguments are those of `has_second_transmitter`."""
-    values = values[..., None, None]
-    closure = coherence[..., 0, 1:, None] * coherence[..., 1:, 1:] * coherence[..., None, 1:, 0]
-    square = np.square(np.abs(coherence))
-    first, second, between = square[..., 0, 1:, None], square[..., :1, 1:], square[..., 1:, 1:]
+    (b, c), receivers = _others(coherence.shape[-1]), coherence.shape[-1]
+    values, flat = values[..., None], coherence.reshape(*values.shape, -1)
+    bc = flat.take(b * receivers + c, axis=-1)
+    closure = flat.take(b, axis=-1) * bc * flat.take(c * receivers, axis=-1)
+    square, between = np.square(np.abs(coherence[..., 0, :])), np.square(bc.real) + np.square(bc.imag)
+    first, second = square.take(b, axis=-1), square.take(c, axis=-1)
     both = first * second
 
     # Chance gives the closure an imaginary part only as far as the three's matrix of coherences has full rank, hence

@@ -4,8 +4,7 @@ See "Delay and its sigma" in docs/methods.md.
 """
 
 import math
-from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -15,10 +14,11 @@ from heimdall.numerics.arrival.bins import Floats
 from heimdall.numerics.arrival.recordings import AlignedRecordings, Span
 from heimdall.numerics.arrival.searching.detection.ambiguity import Detection
 from heimdall.numerics.arrival.searching.measurement.closure import has_second_transmitter
-from heimdall.numerics.arrival.searching.measurement.cross_spectra import BlockLags, CrossSpectra, cross_spectra
+from heimdall.numerics.arrival.searching.measurement.cross_spectra import BlockLags, CrossSpectra, Layout, cross_spectra
 from heimdall.numerics.arrival.searching.measurement.multipath import echo_variances
 from heimdall.numerics.arrival.searching.measurement.pair_fit import PairFit, fit_pairs
 from heimdall.numerics.arrival.spec import Band
+from heimdall.numerics.arrival.stacks import in_stacks
 
 _LINEAR_CYCLES: Final = 0.05
 """Convergence threshold for refining lags and frequency offsets, in cycles of phase.
@@ -100,10 +100,13 @@ def measure_delays(signals: Sequence[Detected]) -> list[Delays | None]:
     measured: dict[int, Delays | None] = {}
     pending = dict(enumerate(signals))
     for _ in range(_PASSES):
-        spectra = {index: cross_spectra(*signal, signal.rows) for index, signal in pending.items()}
+        wanted = {index: Layout.of(*signal, signal.rows) for index, signal in pending.items()}
+        layouts = {index: layout for index, layout in wanted.items() if layout is not None}
+        spectra = cross_spectra(list(layouts.values()))
+        fits = in_stacks(_fitted, spectra, shape=lambda own: own.coherence.shape, size=lambda own: own.coherence.size)
         measured |= dict.fromkeys(pending)
         unsettled = {}
-        for index, (own, fit, is_mixed) in _fitted({index: own for index, own in spectra.items() if own}).items():
+        for index, own, (fit, is_mixed) in zip(layouts, spectra, fits, strict=True):
             signal = pending[index]
             delays = measured[index] = _delays(signal, own, fit, second_transmitter=is_mixed)
             # A residual frequency offset shifts the spectrum, whose slopes then look like weak multipath.
@@ -115,24 +118,14 @@ def measure_delays(signals: Sequence[Detected]) -> list[Delays | None]:
     return [measured[index] for index in range(len(signals))]
 
 
-def _fitted(spectra: Mapping[int, CrossSpectra]) -> dict[int, tuple[CrossSpectra, PairFit, bool]]:
-    """Return each signal's cross-spectra with their fit, and whether they show a second transmitter."""
-    by_shape: dict[tuple[int, ...], list[int]] = defaultdict(list)
-    for index, own in spectra.items():
-        by_shape[own.coherence.shape].append(index)
-    fitted: dict[int, tuple[CrossSpectra, PairFit, bool]] = {}
-    for indices in by_shape.values():
-        alike = [spectra[index] for index in indices]
-        by_group = zip(
-            *((own.coherence, own.log_amplitude, own.values, own.frequency_hz) for own in alike), strict=True
-        )
-        coherence, log_amplitude, values, frequency_hz = (np.array(each).swapaxes(0, 1).copy() for each in by_group)
-        coupling, scatter_s2 = np.array([own.coupling for own in alike]), np.array([own.scatter_s2 for own in alike])
-        fits = fit_pairs(coherence, log_amplitude, values, frequency_hz, coupling=coupling, scatter_s2=scatter_s2)
-        misfit, mean_weight = np.array([fit.misfit for fit in fits]), np.array([fit.mean_weight for fit in fits])
-        are_mixed = has_second_transmitter(coherence, values, misfit, mean_weight)
-        fitted.update(zip(indices, zip(alike, fits, are_mixed, strict=True), strict=True))
-    return fitted
+def _fitted(spectra: Sequence[CrossSpectra]) -> list[tuple[PairFit, bool]]:
+    """Return the fit of each signal's cross-spectra, and whether they show a second transmitter."""
+    by_group = zip(*((own.coherence, own.log_amplitude, own.values, own.frequency_hz) for own in spectra), strict=True)
+    coherence, log_amplitude, values, frequency_hz = (np.array(each).swapaxes(0, 1).copy() for each in by_group)
+    coupling, scatter_s2 = np.array([own.coupling for own in spectra]), np.array([own.scatter_s2 for own in spectra])
+    fits = fit_pairs(coherence, log_amplitude, values, frequency_hz, coupling=coupling, scatter_s2=scatter_s2)
+    misfit, mean_weight = np.array([fit.misfit for fit in fits]), np.array([fit.mean_weight for fit in fits])
+    return list(zip(fits, has_second_transmitter(coherence, values, misfit, mean_weight), strict=True))
 
 
 def _delays(signal: Detected, spectra: CrossSpectra, fit: PairFit, *, second_transmitter: bool) -> Delays:

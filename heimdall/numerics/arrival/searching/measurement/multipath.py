@@ -12,6 +12,7 @@ import numpy as np
 from heimdall.numerics.arrival.bins import TINY, Floats, chi2_about_mean
 from heimdall.numerics.arrival.searching.measurement.cells import Indices
 from heimdall.numerics.arrival.searching.measurement.line_fit import LineFit
+from heimdall.numerics.arrival.searching.measurement.pairs import pairs_of
 
 _CHANCE_SIGMAS: Final = 2
 """Threshold of the χ² test for multipath, in standard deviations. Noise exceeds it in 5 % of jobs."""
@@ -70,15 +71,18 @@ def tilts(
 
     The tilt is the slope of log amplitude against angular frequency. The best receiver's amplitude is derived from its
     cross-spectra with two others, because its own power spectrum would include its noise. The noise of those two
-    receivers lowers the weights of the fit. The shapes are as in `fit_pairs`, and `best` has the shape (3, signals).
+    receivers lowers the weights of the fit. The last axis of `magnitude` and `weight` is that of `pairs_of`. The other
+    shapes are as in `fit_pairs`, and `best` has the shape (3, signals).
     """
     signal, (a, b, c) = np.arange(best.shape[1]), best
-    with_hub, between = magnitude[:, signal, a], magnitude[:, signal, b, c]
+    number = pairs_of(log_amplitude.shape[-1]).number
+    of_hub = np.s_[:, signal[:, None], number[a]]
+    with_hub, between = magnitude[of_hub], magnitude[:, signal, number[b, c]]
     level = np.log(with_hub + TINY)
     level[:, signal, a] = level[:, signal, b] + level[:, signal, c] - np.log(between + TINY)
     level += log_amplitude
     helper = np.where(np.arange(level.shape[-1]) == c[:, None], with_hub[:, signal, b, None], between[..., None])
-    line = LineFit.of(weight[:, signal, a] * np.square(helper) + TINY, frequency_hz)
+    line = LineFit.of(weight[of_hub] * np.square(helper) + TINY, frequency_hz)
     return line.slope(level - level[:, signal, a, None]), line.variance
 
 

@@ -8,6 +8,7 @@ from heimdall.numerics.arrival.bins import TINY, Floats
 from heimdall.numerics.arrival.searching.measurement.cells import MAX_SNR, Complexes, Indices
 from heimdall.numerics.arrival.searching.measurement.line_fit import LineFit
 from heimdall.numerics.arrival.searching.measurement.multipath import own_tilt_variances, tilts
+from heimdall.numerics.arrival.searching.measurement.pairs import pairs_of
 
 _FITTED_VALUES: Final = 3
 """Bias correction for estimating the SNR from a coherence g that was measured over n independent values.
@@ -84,14 +85,22 @@ def fit_pairs(  # noqa: PLR0913
     Several signals are fitted at once, which spreads numpy's overhead. No fit depends on another. The arguments are the
     attributes of `CrossSpectra` with the same names, with an axis for the signals after that of the groups.
     """
-    magnitude = np.abs(coherence)
-    direction = coherence / (magnitude + TINY)
+    first, second, number = pairs_of(coherence.shape[-1])
+    of_pairs = coherence.reshape(*values.shape, -1).take(first * len(number) + second, axis=-1)
+    magnitude = np.abs(of_pairs)
+    scale = 1 / (magnitude + TINY)
+    cosine, sine = of_pairs.real * scale, of_pairs.imag * scale
     weight = _weights(magnitude, values)
     # A group that is far off in phase holds another signal.
-    pairs = LineFit.of(weight * np.maximum(direction.real, _MIN_COSINE) ** 2, frequency_hz)
-    slope = pairs.slope(direction.imag)
-    misfit = LineFit(weight, pairs.lever, pairs.variance).misfit(direction.imag, slope)
+    pairs = LineFit.of(weight * np.maximum(cosine, _MIN_COSINE) ** 2, frequency_hz)
+    slope = pairs.slope(sine)
+    misfit = LineFit(weight, pairs.lever, pairs.variance).misfit(sine, slope)
     variance = pairs.variance * np.maximum(misfit - _MISFIT_ALLOWANCE, 1.0)
+
+    # From here on, each pair has two places in a matrix of the receivers. Its slope changes sign between them.
+    slope, misfit, variance = (each.take(number, axis=-1) for each in (slope, misfit, variance))
+    rows = np.arange(len(number))
+    slope *= np.sign(rows - rows[:, None])
     precision = 1 / variance
     np.einsum("sii->si", precision)[:] = 0.0
     best = (-precision.sum(axis=1)).argsort(kind="stable")[:, :3].T
@@ -99,7 +108,7 @@ def fit_pairs(  # noqa: PLR0913
     noise_s2 = _own_variances(_widened(variance, coupling, scatter_s2), best) + np.square(_STEP_ERROR * step_s)
     tilt_s, tilt_s2 = tilts(log_amplitude, frequency_hz, magnitude, weight, best)
     tilt_s2 = own_tilt_variances(tilt_s2, _own_variances(variance, best), best[0])
-    in_band, mean_weight = _band_coherence(coherence, log_amplitude, best[0]), weight.sum(axis=0) / len(weight)
+    in_band, mean_weight = _band_coherence(coherence, log_amplitude, best[0]), weight.mean(axis=0).take(number, axis=-1)
     return [
         PairFit(
             step_s=step_s[signal],
@@ -107,7 +116,7 @@ def fit_pairs(  # noqa: PLR0913
             tilt_s=tilt_s[signal],
             tilt_s2=tilt_s2[signal],
             coherence=in_band[signal],
-            third_weight=weight[:, signal, hub, third],
+            third_weight=weight[:, signal, number[hub, third]],
             mean_weight=mean_weight[signal],
             misfit=misfit[signal],
         )
@@ -119,7 +128,7 @@ def _weights(coherence: Floats, values: Floats) -> Floats:
     """Return the inverse variance of each pair's phase in each group, corrected for chance coherence."""
     square = np.square(coherence)
     ratio = square / np.maximum(1 - square, 1 / MAX_SNR)
-    snr = np.maximum(np.maximum(values - _FITTED_VALUES, 0)[..., None, None] * ratio - 1, _MIN_SNR)
+    snr = np.maximum(np.maximum(values - _FITTED_VALUES, 0)[..., None] * ratio - 1, _MIN_SNR)
     # 2·snr is Hannan and Thomson's weight. The second factor lowers it where the snr itself is uncertain.
     weight: Floats = 2 * snr * snr / (snr + 2)
     return weight

@@ -1,9 +1,9 @@
 """Test whether lags are stable over time, by checking per-block estimates for scatter, drift and steps."""
 
-import math
 from typing import Final, NamedTuple
 
 import numpy as np
+import numpy.typing as npt
 
 from heimdall.numerics.arrival.bins import TINY, Floats
 
@@ -46,16 +46,18 @@ class Steadiness(NamedTuple):
     Attributes:
         scatter: ratio of the observed variance of the blocks' lags to the variance expected from noise.
         drift: variance of each lag over time, in excess of that scatter.
-        change: index of the first block after the clearest step in lag or coherence, or None if none is significant.
+        change: index of the first block after the clearest step in lag or coherence, or 0 if none is significant.
     """
 
     scatter: Floats
     drift: Floats
-    change: int | None
+    change: npt.NDArray[np.intp]
 
 
 def steadiness(lag_score: Floats, information: Floats, coherence: Floats, counts: Floats) -> Steadiness:
-    """Test the lags and coherences of H receivers in B time blocks for scatter, drift and steps.
+    """Test the lags and coherences of H receivers in B time blocks for scatter, drift and steps, by CUSUM.
+
+    All arrays have a first axis for the signals.
 
     Args:
         lag_score: each block's lag times its information (H, B).
@@ -63,43 +65,23 @@ def steadiness(lag_score: Floats, information: Floats, coherence: Floats, counts
         coherence: each block's squared coherence with the reference (H, B).
         counts: 1 where that coherence counts (H, B), else 0.
     """
-    receivers, blocks = coherence.shape
+    signals, receivers, blocks = coherence.shape
     if blocks < _MIN_BLOCKS:
-        return Steadiness(np.ones(receivers), np.zeros(receivers), None)
-    steps = step_statistics(lag_score, information, coherence, counts)
-    return Steadiness(steps.scatter, steps.drift, steps.first_after if steps.chi2 > _CHANGE_CHI2 else None)
-
-
-class Steps(NamedTuple):
-    """The result of step detection: the χ² of the clearest step, and the index of the first block after it.
-
-    See `Steadiness` for `scatter` and `drift`.
-    """
-
-    scatter: Floats
-    drift: Floats
-    chi2: float
-    first_after: int
-
-
-def step_statistics(lag_score: Floats, information: Floats, coherence: Floats, counts: Floats) -> Steps:
-    """Find the most significant step in each series by CUSUM. See `steadiness` for the arguments."""
-    receivers = len(coherence)
+        return Steadiness(np.ones((signals, receivers)), np.zeros((signals, receivers)), np.zeros(signals, np.intp))
     counts = counts / _COHERENCE_SIGMA**2
-    weight, score = np.concatenate([information, counts]) + TINY, np.concatenate([lag_score, counts * coherence])
+    weight = np.concatenate([information, counts], axis=1) + TINY
+    score = np.concatenate([lag_score, counts * coherence], axis=1)
     before = weight.cumsum(axis=-1)
-    total = before[:, -1:]
+    total = before[..., -1:]
     score -= weight * (score.sum(axis=-1, keepdims=True) / total)
     chi2 = np.square(score.cumsum(axis=-1)) / (before * (1 - before / total) + _ROUNDING * total)
     step = chi2.max(axis=-1)
     # Multipath, fading and wandering oscillators make blocks scatter by more than their noise.
-    freedom = max(int(np.count_nonzero(information[0])) - 2, 2)
+    freedom = np.maximum((information[:, :1] != 0).sum(axis=-1) - 2, 2)
     scatter = np.maximum((np.vecdot(score, score / weight) - step) / freedom, 1.0)
-    row = int((step / scatter).argmax())
-    drift = _DRIFT_FACTOR * np.maximum(step - _DRIFT_CHI2 * scatter, 0.0) / total[:, 0]
-    return Steps(
-        scatter=scatter[:receivers] / (1 + _SCATTER_SIGMAS * math.sqrt(2 / freedom)),
-        drift=drift[:receivers],
-        chi2=float(step[row] / scatter[row]),
-        first_after=int(chi2[row].argmax()) + 1,
-    )
+    drift = _DRIFT_FACTOR * np.maximum(step - _DRIFT_CHI2 * scatter, 0.0) / total[..., 0]
+    clearness, change = step / scatter, np.zeros(signals, np.intp)
+    for signal in (clearness.max(axis=-1) > _CHANGE_CHI2).nonzero()[0]:
+        change[signal] = chi2[signal, clearness[signal].argmax()].argmax() + 1
+    beyond_chance = scatter[:, :receivers] / (1 + _SCATTER_SIGMAS * np.sqrt(2 / freedom))
+    return Steadiness(beyond_chance, drift[:, :receivers], change)

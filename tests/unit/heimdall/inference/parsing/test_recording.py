@@ -13,9 +13,10 @@ from heimdall.errors.jobs import (
     TooLarge,
     UnsupportedDatatype,
 )
-from heimdall.inference.parsing.reading import MAX_KNOWN_BYTES, read_json, read_sigmf
+from heimdall.inference.parsing.reading import read_json, read_sigmf
 from heimdall.inference.parsing.recording import decode_capture
 from heimdall.wire.problems import ErrorCode
+from heimdall.wire.sigmf import MAX_KNOWN_BYTES
 from tests.support.graphs import metadata, receivers, tone
 
 

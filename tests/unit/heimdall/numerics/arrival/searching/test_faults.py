@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from heimdall.numerics.arrival import recordings
-from heimdall.numerics.arrival.searching.detection.ambiguity import Ambiguity
+from heimdall.numerics.arrival.searching import comparison, search
 from heimdall.numerics.arrival.searching.faults import Fault
 from heimdall.numerics.signal.parallel import mapping_parts
 from heimdall.simulation import accidents, waveforms
@@ -152,13 +152,14 @@ def test_signal_search_is_shortened_per_window_if_a_batch_job_has_many_windows(m
     shape = job.samples.shape
     own = sum(noise(k, shape, 5_000) * tone(15_000.0 * (k - 1), job.samples) for k in range(3))
     job = replace(job, samples=0.05 * own + 0.001 * noise(3, shape))
-    cells, detect = [], Ambiguity.detect
+    cells, detect = [], comparison.detect
 
-    def counting_detect(self, *arguments):
-        cells.append(self.cells)
-        return detect(self, *arguments)
+    def counting_detect(correlations):
+        cells.extend(each.ambiguity.cells for each in correlations)
+        return detect(correlations)
 
-    monkeypatch.setattr(Ambiguity, "detect", counting_detect)
+    for module in (comparison, search):
+        monkeypatch.setattr(module, "detect", counting_detect)
     assert not measure(job).found.faults
     alone = sum(cells)
     assert measure(job, windows=100).found.faults[0] == Fault.NOT_SEARCHED

@@ -153,7 +153,7 @@ class Service:
         http = await self._start_http()
         async with AsyncExitStack() as closing:  # Closes in reverse order, even if a component raises.
             closing.enter_context(giving_way(self._can_progress))
-            closing.callback(self._intake.close)
+            closing.push_async_callback(self._intake.close)
             closing.callback(self._pipeline.close)
             for component in (
                 self._monitor,

@@ -1,6 +1,7 @@
 """Convert the model's raw outputs for a batch to fixes with quality flags."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from itertools import compress
 from typing import Any, Self
 
@@ -30,9 +31,12 @@ class JobIdentity:
     context: dict[str, Any] | None = None
 
 
-@record
+@dataclass(eq=False, slots=True)
 class JobSpec:
-    """A parsed job: its dataset, its identity and the options for its result."""
+    """A parsed job: its dataset, its identity and the options for its result.
+
+    It equals only itself, because two jobs in a batch may have the same id.
+    """
 
     job_id: str
     recording: JobDataset

@@ -1,7 +1,7 @@
 """Decode a batch of items, compute their features and run the ONNX graph on them. This may run in a thread."""
 
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Final, Self
@@ -31,7 +31,7 @@ Decoded = tuple[ReceiverRows, bool]
 """What is kept after decoding an item: its receiver-to-row assignment, and whether the IQ was clipped."""
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(slots=True)
 class StepTimes:
     """Seconds that a job spent in each step."""
 
@@ -136,6 +136,15 @@ class Run:
             for index, (rows, clipped) in enumerate(map(self.decoded.__getitem__, self.items))
         ]
 
+    def job_times(self) -> Collection[StepTimes]:
+        """Return the step durations of each job that has items in this run."""
+        return {item.job: item.times for item in self.items}.values()
+
+    def add_inference_time(self, seconds: float) -> None:
+        """Add to the inference time of each job, once however many of its items are in this run."""
+        for times in self.job_times():
+            times.inference += seconds
+
     def part(self, rows: Iterable[int]) -> Run:
         """Return an inference batch with only the given rows, whose features must already have been computed."""
         kept = list(rows)
@@ -143,6 +152,14 @@ class Run:
             return self
         tensors = {name: tensor[kept] for name, tensor in self.tensors.items()}
         return Run(self.model, [self.items[row] for row in kept], tensors, self.decoded)
+
+    def halves(self) -> list[Run]:
+        """Return the first and the second half of this batch. Their tensors are views, which take no memory."""
+        middle = len(self.items) // 2
+        return [
+            Run(self.model, self.items[rows], {name: each[rows] for name, each in self.tensors.items()}, self.decoded)
+            for rows in (slice(middle), slice(middle, None))
+        ]
 
     def without_errors(self) -> Run:
         """Return an inference batch with only the items whose features were computed successfully."""

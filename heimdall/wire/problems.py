@@ -162,8 +162,8 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ),
         ErrorRow(
             ErrorCode.CLAIM_UNAVAILABLE,
-            "The store of the claimed dataset did not answer in time",
-            "Check the store and the worker's connection to it, then replay the dead letter.",
+            "The store of the claimed dataset is unavailable",
+            "Check the store and the connection to it. Then try again, or replay the job's dead letter.",
             retriable=True,
         ),
         ErrorRow(

@@ -9,11 +9,13 @@ from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Annotated, Any, Final, Literal, Self
 
+import orjson
 from pydantic import (
     BaseModel,
     ConfigDict,
     Field,
     JsonValue,
+    ValidationError,
     ValidatorFunctionWrapHandler,
     WrapValidator,
     model_validator,
@@ -23,6 +25,11 @@ from heimdall.wire.geo import Receiver, ReceiverId, Receivers
 from heimdall.wire.time import DateTime, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 
+MAX_KNOWN_BYTES: Final = 16 * 1024
+"""Maximum size of a SigMF header or global object for which the result of parsing is cached.
+
+This size is enough to describe over 100 receivers.
+"""
 _DATATYPE: Final = re.compile(r"^(?P<kind>[cr])(?P<number>f64|f32|i32|i16|u32|u16|i8|u8)(?:_(?P<endian>le|be))?$")
 
 
@@ -237,6 +244,23 @@ def _continues(first: SigmfCapture, later: SigmfCapture, sample_rate: float) -> 
     index = known.get("core:global_index", first.sample_start)
     known["core:global_index"] = index + samples if isinstance(index, int) else None
     return all(known.get(name) == value for name, value in (later.model_extra or {}).items())
+
+
+def with_known_global(document: Any) -> Any:
+    """Replace the SigMF global object with a cached, validated one. Jobs from one source usually share it.
+
+    An invalid object is left in place, so that validating the whole document reports the full path of the error.
+    """
+    try:
+        text = orjson.dumps(document["global"])
+        return document | {"global": _known_global(text)} if len(text) <= MAX_KNOWN_BYTES else document
+    except TypeError, KeyError, ValidationError:
+        return document
+
+
+@lru_cache(maxsize=64)
+def _known_global(text: bytes) -> SigmfGlobal:
+    return SigmfGlobal.model_validate(orjson.loads(text))
 
 
 def _validate_once(value: Any, validate: ValidatorFunctionWrapHandler) -> Any:

@@ -57,7 +57,8 @@ async def test_batches_waiting_for_a_slow_model_are_merged_into_one_run(own_stat
     answers = Recipe(model).locate([RawJob("alone", sigmf, body) for body in bodies])
     expected = [json.loads(answer.result)["position"] for answer in answers]
     assert expected[1] != pytest.approx(expected[0], abs=1e-5)
-    worker = own_station.patient_worker(HEIMDALL_CACHE_ENABLED="false")
+    # With a window of zero, jobs do not gather behind a running batch.
+    worker = own_station.patient_worker(HEIMDALL_CACHE_ENABLED="false", HEIMDALL_MAX_WAIT_MS="0")
     async with publisher(own_station.amqp_url) as jobs:
         for _ in range(8):
             sent = [await jobs.publish(body, sigmf=json.loads(sigmf)) for body in bodies]

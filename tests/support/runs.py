@@ -1,5 +1,6 @@
 """Helpers that run the worker's processing steps synchronously, without threads, Redis or a broker."""
 
+from heimdall.inference.runner import compute
 from heimdall.inference.runs import Run
 from heimdall.wire.result import LocalizationResult
 from worker.batch.admission import AdmissionRules, AdmittedJob, admit
@@ -9,6 +10,7 @@ from worker.jobs.delivery import read_delivery
 from worker.rollout.plan import Rollout
 
 STALE_AFTER_S = 10.0
+MAX_BATCH_SIZE = 8
 
 
 def delivered(message, session=None):
@@ -21,10 +23,10 @@ def admitted(version, *messages, caching=False):
     return [admit(delivered(message), Rollout(version), AdmissionRules(caching)) for message in messages]
 
 
-def filled_runs(jobs, max_batch_size=8):
+def filled_runs(jobs, max_batch_size=MAX_BATCH_SIZE):
     """Group validated jobs into inference runs, and compute the model's input features for each run."""
     groups = plan([job for job in jobs if isinstance(job, AdmittedJob)], (), ComputeLimits(max_batch_size))
-    runs = [Run.allocate(planned.version.model, planned.items) for group in groups for planned in group.runs]
+    runs = [Run.allocate(planned.model, planned.items) for group in groups for planned in group.runs]
     for run in runs:
         run.fill(range(len(run.items)))
     return runs
@@ -32,13 +34,11 @@ def filled_runs(jobs, max_batch_size=8):
 
 def computed(jobs):
     """Run the model on validated jobs, and return the jobs with their fixes."""
-    outputs = {}
-    for run in filled_runs(jobs):
-        outputs |= run.errors
-        if run.decoded:
-            valid = run.without_errors()
-            outputs.update(zip(valid.items, valid.compute(), strict=True))
-    return read_outputs([job for job in jobs if isinstance(job, AdmittedJob)], outputs)
+    jobs, outputs = [job for job in jobs if isinstance(job, AdmittedJob)], {}
+    for group in plan(jobs, (), ComputeLimits(MAX_BATCH_SIZE)):
+        for planned in group.runs:
+            outputs |= compute(planned)
+    return read_outputs(jobs, outputs)
 
 
 def answers_to(jobs):

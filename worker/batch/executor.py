@@ -5,7 +5,7 @@ feature tensors skips only inference, which helps if the model is slower than th
 """
 
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -13,10 +13,11 @@ from heimdall.errors.jobs import InferenceFailed
 from heimdall.inference.features.receiver_rows import ReceiverRows
 from heimdall.inference.features.tensors import row_digest
 from heimdall.inference.fixes import LocatedItem, RawOutput
+from heimdall.inference.run_plan import PlannedRun
+from heimdall.inference.runner import ItemOutputs, ModelCall, call_model
 from heimdall.inference.runs import Item, Run
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
-from worker.batch.plan import PlannedRun
 from worker.batch.scheduling.cost_model import RunCost
 from worker.batch.threads import SMALL_IQ, SMALL_RUN_S, Runner, all_of
 from worker.rollout.versions import ModelVersion
@@ -32,12 +33,10 @@ class BatchOutputs:
     Attributes:
         by_item: the raw output or the error of each item.
         row_keys: the cache key of the output, for each item that uses the cache.
-        on_run: called after each ONNX run. Of merged runs, only the first is reported, with the cost of all.
     """
 
-    by_item: dict[Item, RawOutput | Exception] = field(default_factory=dict)
+    by_item: ItemOutputs = field(default_factory=dict)
     row_keys: dict[Item, bytes] = field(default_factory=dict)
-    on_run: Callable[[ModelVersion, RunCost], None] = lambda _version, _cost: None
 
 
 @dataclass(eq=False, slots=True)
@@ -45,23 +44,22 @@ class FilledRun:
     """An inference run whose input features have been computed.
 
     Attributes:
-        outputs: empty until the model has run.
-        cost: None until the model has run, and if this run was merged into another.
+        merged: its share of another run's model call, once that has computed it.
     """
 
+    version: ModelVersion
     planned: PlannedRun
     run: Run
-    outputs: Sequence[RawOutput] = ()
-    cost: RunCost | None = None
+    merged: ModelCall | None = None
 
     @property
     def quick(self) -> bool:
         """Whether the model is fast enough to run on the event loop."""
         return self.run.model.session.full_batch_s <= SMALL_RUN_S
 
-    def part(self, rows: Iterable[int]) -> FilledRun:
-        """Return a copy of this inference run that contains only the batch items at the given row indices."""
-        return FilledRun(self.planned, self.run.part(rows))
+    def with_run(self, run: Run) -> FilledRun:
+        """Return a copy that holds only `run`, which is a part of this one."""
+        return FilledRun(self.version, self.planned, run)
 
 
 class Executor:
@@ -107,7 +105,7 @@ class Executor:
                     outputs.by_item[item] = RawOutput(assigned, row, entry.clipped, cache_hit=True)
                     outputs.row_keys[item] = entry.row_key
 
-    async def fill(self, runs: Sequence[PlannedRun], outputs: BatchOutputs) -> list[FilledRun]:
+    async def fill(self, version: ModelVersion, runs: Sequence[PlannedRun], outputs: BatchOutputs) -> list[FilledRun]:
         """Compute the model's input features for the planned inference runs.
 
         A batch item whose features cannot be computed is left out of the returned runs, and its error is recorded in
@@ -117,29 +115,32 @@ class Executor:
         filled = []
         for planned in runs:
             with tracing.stage("features"):
-                run = Run.allocate(planned.version.model, planned.items)
+                run = Run.allocate(planned.model, planned.items)
                 sizes = [item.iq_count for item in run.items]
                 # Times of arrival are measured fastest for many items at once, which is too long for the event loop.
                 together = sum(sizes) > SMALL_IQ and run.model.contract.needs_arrivals
-                fill = partial(self._fill, planned, run, outputs)
+                fill = partial(self._fill, version, run, outputs)
                 await self._features.run_each(fill, sizes, 0 if together else SMALL_IQ)
             self.progress_at = time.monotonic()
             outputs.by_item.update(run.errors)
             if run.decoded:
-                filled.append(FilledRun(planned, run.without_errors()))
+                filled.append(FilledRun(version, planned, run.without_errors()))
         self._metrics.up_preprocessing.observe(1000 * (time.perf_counter() - started))
         return filled
 
     async def infer(
-        self, runs: Sequence[FilledRun], outputs: BatchOutputs, runners: Mapping[ModelVersion, Runner] | None = None
-    ) -> None:
+        self, runs: Sequence[FilledRun], outputs: BatchOutputs, runner: Runner | None = None
+    ) -> list[RunCost]:
         """Run inference, and record each batch item's raw model output or error in `outputs`.
 
         Args:
-            runners: the versions that run on a thread of their own, instead of the inference thread.
+            runner: the version's own thread, if it does not run on the inference thread.
+
+        Returns:
+            The cost of each successful model call. Of merged runs, only the first has one, which is that of all.
         """
-        own = runners or {}
-        await all_of([self._infer(filled, outputs, own.get(filled.planned.version, self._session)) for filled in runs])
+        costs = await all_of([self._infer(filled, outputs, runner or self._session) for filled in runs])
+        return [cost for of_run in costs for cost in of_run]
 
     async def remember(self, jobs: Sequence[ComputedJob], outputs: BatchOutputs) -> None:
         """Cache the raw model outputs of the batch items that produced a position fix."""
@@ -162,7 +163,7 @@ class Executor:
             hits = sum(isinstance(output, RawOutput) and output.cache_hit for output in item_outputs)
             self._metrics.cache_result(hits, len(item_outputs) - hits)
 
-    def _fill(self, planned: PlannedRun, run: Run, outputs: BatchOutputs, rows: range) -> None:
+    def _fill(self, version: ModelVersion, run: Run, outputs: BatchOutputs, rows: range) -> None:
         run.fill(rows)
         if self._cache is None:
             return
@@ -170,22 +171,21 @@ class Executor:
             item = run.items[row]
             if item.job.cache_enabled and item in run.decoded:
                 digest = row_digest(run.tensors, row, run.decoded[item][0])
-                outputs.row_keys[item] = row_key(planned.version.cache_scope, digest)
+                outputs.row_keys[item] = row_key(version.cache_scope, digest)
 
-    async def _infer(self, filled: FilledRun, outputs: BatchOutputs, runner: Runner) -> None:
+    async def _infer(self, filled: FilledRun, outputs: BatchOutputs, runner: Runner) -> list[RunCost]:
         if self._cache is not None and not filled.quick:  # A quick run takes less time than the lookup.
             filled = await self._recall_rows(self._cache, filled, outputs)
         if not filled.run.items:
-            return
+            return []
         started = time.perf_counter()
         self._waiting[filled] = True
         try:
-            await self._infer_or_bisect(filled, outputs, runner)
+            costs = await self._call_until_done(filled, outputs, runner)
         finally:
             self._waiting.pop(filled, None)
-        elapsed_s = time.perf_counter() - started
-        for times in {item.times for item in filled.run.items}:
-            times.inference += elapsed_s
+        filled.run.add_inference_time(time.perf_counter() - started)
+        return costs
 
     async def _recall_rows(self, cache: OutputCache, filled: FilledRun, outputs: BatchOutputs) -> FilledRun:
         """Look up model outputs in the cache by feature digest. Return an inference run for the cache misses."""
@@ -197,44 +197,41 @@ class Executor:
             if key in rows:
                 assigned, clipped = run.decoded[item]
                 outputs.by_item[item] = RawOutput(assigned, rows[key], clipped, cache_hit=True)
-        return filled.part(row for row, item in enumerate(run.items) if item not in outputs.by_item)
+        return filled.with_run(run.part(row for row, item in enumerate(run.items) if item not in outputs.by_item))
 
-    async def _infer_or_bisect(self, filled: FilledRun, outputs: BatchOutputs, runner: Runner) -> None:
-        """Run the model on a batch. If it fails, retry each half recursively to isolate the faulty batch item."""
-        items = filled.run.items
-        try:
-            with tracing.stage("inference"):
-                await runner.run(partial(self._compute_merged, filled), small=filled.quick)
-        except InferenceFailed as error:  # The runner has timed out, so halves would only wait again.
-            outputs.by_item.update(dict.fromkeys(items, error))
-        except RuntimeError as error:
-            if len(items) == 1:
-                outputs.by_item[items[0]] = InferenceFailed(str(error))
-                return
-            self._metrics.splits.inc()
-            middle = len(items) // 2
-            await self._infer_or_bisect(filled.part(range(middle)), outputs, runner)
-            await self._infer_or_bisect(filled.part(range(middle, len(items))), outputs, runner)
-        else:
-            outputs.by_item.update(zip(items, filled.outputs, strict=True))
-            if filled.cost is not None:
-                outputs.on_run(filled.planned.version, filled.cost)
+    async def _call_until_done(self, filled: FilledRun, outputs: BatchOutputs, runner: Runner) -> list[RunCost]:
+        """Call the model on a run, and then on the halves of whatever fails."""
+        pending, costs = [filled], []
+        while pending:
+            part = pending.pop()
+            try:
+                with tracing.stage("inference"):
+                    call, cost = await runner.run(partial(self._call_merged, part), small=part.quick)
+            except InferenceFailed as error:  # The runner has timed out, so halves would only wait again.
+                outputs.by_item.update(dict.fromkeys(part.run.items, error))
+                continue
+            outputs.by_item.update(call.outputs)
+            pending += map(filled.with_run, reversed(call.halves))
+            if cost is not None:
+                costs.append(cost)
+        return costs
 
-    def _compute_merged(self, filled: FilledRun) -> None:
-        """Execute an inference run, merging it with other waiting runs where possible.
+    def _call_merged(self, filled: FilledRun) -> tuple[ModelCall, RunCost | None]:
+        """Call the model on a run, together with other waiting runs where possible.
 
         Nothing is done if this run was already merged into an earlier one. If a merged run fails, its parts are retried
         separately.
         """
         was_waiting = self._waiting.pop(filled, False)
         others = self._pop_mergeable(filled) if was_waiting else []
+        cost = None
         if others:
-            try:
-                self._compute([filled, *others])
-            except RuntimeError:
-                self._metrics.splits.inc()
-        if not filled.outputs:  # A merged run has set the outputs of all its parts.
-            self._compute([filled])
+            members = [filled, *others]
+            call, cost = self._call(filled.with_run(Run.combined([member.run for member in members])))
+            if not call.has_failed:
+                for member in members:
+                    member.merged = ModelCall({item: call.outputs[item] for item in member.run.items}, call.seconds)
+        return (filled.merged, cost) if filled.merged else self._call(filled)
 
     def _pop_mergeable(self, filled: FilledRun) -> list[FilledRun]:
         """Dequeue and return the waiting inference runs that can share one model call with the run `filled`."""
@@ -243,7 +240,7 @@ class Executor:
         others = []
         for other in self._waiting.copy():
             merged_size = size + len(other.run.items)
-            compatible = other.planned.version is planned.version and other.planned.shape == planned.shape
+            compatible = other.version is filled.version and other.planned.shape == planned.shape
             if not compatible or merged_size > min(planned.capacity, other.planned.capacity):
                 continue
             if self._waiting.pop(other, False):  # Another thread may have removed it since the copy.
@@ -251,19 +248,22 @@ class Executor:
                 size = merged_size
         return others
 
-    def _compute(self, members: Sequence[FilledRun]) -> None:
-        run = members[0].run if len(members) == 1 else Run.combined([member.run for member in members])
-        self._metrics.run_size.observe(len(run.items))
-        self._metrics.runs.labels(members[0].planned.version.label).inc()
-        started = time.perf_counter()
-        outputs = run.compute()
+    def _call(self, filled: FilledRun) -> tuple[ModelCall, RunCost | None]:
+        """Call the model once, and count that in the metrics. A failed call has no cost."""
+        self._metrics.run_size.observe(len(filled.run.items))
+        self._metrics.runs.labels(filled.version.label).inc()
+        call = call_model(filled.run)
+        if call.halves:
+            self._metrics.splits.inc()
+        if call.has_failed:
+            return call, None
         self.progress_at = time.monotonic()
-        inference_s = time.perf_counter() - started
-        self._metrics.up_onnx.observe(1000 * inference_s)
-        jobs = {item.times for item in run.items}
-        features_s = sum([times.decode + times.features for times in jobs])
-        least_each_s = features_s / len(jobs) + members[0].planned.warm_up_each_s
-        members[0].cost = RunCost(len(jobs), features_s + inference_s, least_each_s)
-        for member in members:
-            count = len(member.run.items)
-            member.outputs, outputs = outputs[:count], outputs[count:]
+        self._metrics.up_onnx.observe(1000 * call.seconds)
+        return call, _cost(filled, call.seconds)
+
+
+def _cost(filled: FilledRun, inference_s: float) -> RunCost:
+    jobs = filled.run.job_times()
+    features_s = sum([times.decode + times.features for times in jobs])
+    warm_up_each_s = filled.run.model.session.full_batch_s / filled.planned.capacity
+    return RunCost(len(jobs), features_s + inference_s, features_s / len(jobs) + warm_up_each_s)

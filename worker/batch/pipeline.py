@@ -16,7 +16,7 @@ and unexpected exceptions. All about the canary is in `canary`.
 import asyncio
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
@@ -101,6 +101,7 @@ class _Context:
         outputs: the model's raw outputs, from the cache or from ONNX runs.
         settled: collects the answers that were sent.
         parsing_s: the mean time that parsing a job took.
+        timed: the version whose runs tell the scheduler how fast the worker is.
     """
 
     deliveries: Sequence[Delivery]
@@ -111,11 +112,11 @@ class _Context:
     outputs: BatchOutputs = field(default_factory=BatchOutputs)
     settled: list[Answer] = field(default_factory=list)
     parsing_s: float = 0.0
+    timed: ModelVersion | None = None
 
-    @property
-    def runners(self) -> Mapping[ModelVersion, Runner]:
-        """The versions that run on a thread of their own."""
-        return {self.canary.version: self.canary.runner} if self.canary else {}
+    def own_runner(self, version: ModelVersion) -> Runner | None:
+        """Return the thread that a version has to itself, if any."""
+        return self.canary.runner if self.canary and version is self.canary.version else None
 
 
 class _Plan(NamedTuple):
@@ -245,7 +246,8 @@ class Pipeline:
         cached = context.outputs.by_item
         planned = _Plan(plan(jobs, cached, self._limits), plan(of_canary, cached, self._limits))
         self._report_jobs_left(context.batch, planned)
-        self._time_runs(context, planned)
+        # Runs that share a processor slow each other, and two versions differ in speed. So only one of them is timed.
+        context.timed = context.rollout.primary if any(map(_timed_jobs, planned.production)) else context.rollout.canary
         return planned
 
     async def _compute(self, context: _Context, group: JobGroup) -> list[ComputedJob]:
@@ -328,9 +330,10 @@ class Pipeline:
             await self._run_large(context, group)
         elif group.runs:
             async with self._memory.reserved(sum(run.memory_bytes for run in group.runs)):
-                filled = await executor.fill(group.runs, outputs)
+                filled = await executor.fill(group.version, group.runs, outputs)
                 context.batch.free_features_stage()
-                await executor.infer(filled, outputs, context.runners)
+                costs = await executor.infer(filled, outputs, context.own_runner(group.version))
+                self._report_costs(context, group.version, costs)
                 del filled  # Frees the tensors with their reservation.
         executor.count_hits(group.jobs, outputs)
         read = partial(read_outputs, group.jobs, outputs.by_item)
@@ -350,19 +353,15 @@ class Pipeline:
         if not batch.jobs_left:
             batch.free_features_stage()
 
-    def _time_runs(self, context: _Context, planned: _Plan) -> None:
-        """Arrange that the scheduler learns how long each run has taken."""
+    def _report_costs(self, context: _Context, version: ModelVersion, costs: Sequence[RunCost]) -> None:
+        """Tell the scheduler how long a version's runs have taken, with the parsing of their jobs."""
         batch, parsing_s = context.batch, context.parsing_s
-        # Runs that share a processor slow each other, and two versions differ in speed. So only one of them is timed.
-        timed = context.rollout.primary if any(map(_timed_jobs, planned.production)) else context.rollout.canary
-
-        def record(version: ModelVersion, run: RunCost) -> None:
-            if version is timed and batch.is_in_flight:  # Large jobs and a slow canary say nothing about other jobs.
-                run = RunCost(run.jobs, run.seconds + run.jobs * parsing_s, run.least_each_s + parsing_s)
-                batch.record_run(run, time.monotonic())
-                self._on_run(run)
-
-        context.outputs.on_run = record
+        if version is not context.timed or not batch.is_in_flight:  # A slow canary says nothing about other jobs.
+            return
+        for cost in costs:
+            run = RunCost(cost.jobs, cost.seconds + cost.jobs * parsing_s, cost.least_each_s + parsing_s)
+            batch.record_run(run, time.monotonic())
+            self._on_run(run)
 
     # The order of groups
 
@@ -407,12 +406,12 @@ class Pipeline:
 
         Small jobs can be processed between these runs, and several large jobs take turns.
         """
-        executor = self._large_executor
+        executor, outputs, runner = self._large_executor, context.outputs, context.own_runner(group.version)
         for run in group.runs:
             async with self._large_slots, self._memory.reserved(run.memory_bytes):
                 if not any(job.delivery.held for job in group.jobs):
                     raise Unavailable("the connection to the broker was lost; the broker delivers the job again")
-                await executor.infer(await executor.fill([run], context.outputs), context.outputs, context.runners)
+                await executor.infer(await executor.fill(group.version, [run], outputs), outputs, runner)
 
     def _geometry_runner(self, context: _Context, group: JobGroup) -> Runner:
         is_small = sum([len(job.items) for job in group.jobs]) <= SMALL_ITEMS

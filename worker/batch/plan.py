@@ -11,7 +11,8 @@ from typing import Final
 
 from heimdall.errors.jobs import TooLarge
 from heimdall.inference.parsing.records import record
-from heimdall.inference.runs import Item, split
+from heimdall.inference.run_plan import PlannedRun, RunLimits, needed_bytes, plan_runs
+from heimdall.inference.runs import Item
 from worker.batch.admission import AdmittedJob
 from worker.rollout.versions import ModelVersion
 
@@ -25,17 +26,17 @@ SHORT_BATCH_S: Final = 0.03
 
 The broker delivers an urgent job only when an acknowledgement makes room for it, so it waits for one batch to end.
 """
+GROWING_S: Final = 0.1
+"""Longest time for which normal jobs wait for a running batch to end, unless they fill a batch of their own.
+
+Each batch has a fixed cost in the worker, the broker and Redis. If small ones overlapped, they would fill the cores
+long before the peak load. The limit keeps a slow server or model from holding the next batch up.
+"""
 _SMALLEST_SHARE: Final = 4
 """A short batch is at least this fraction of a full one. Each batch has a fixed cost, which may be most of its time."""
-_DECODED_BYTES: Final = 16
-"""Memory needed per IQ value during decoding, in bytes. It covers the reordered input and the decoded value."""
-_TENSOR_COPIES: Final = 2
-"""Number of copies of each input tensor held in memory. The second copy is in the ONNX graph's axis order."""
 _RUNS_AT_ONCE: Final = 4
+"""A run gets at most this fraction of the memory, so that every batch in flight can have one."""
 _IQ_COUNT: Final = attrgetter("iq_count")
-
-RunKind = tuple[ModelVersion, tuple[int, ...]]
-"""Key for grouping batch items into inference runs: the model version and the shape of the input features."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +47,7 @@ class BatchPolicy:
         max_batch_size: dispatch at once when this many items wait.
         max_wait: the batching window: unless `eager`, dispatch this many seconds after the first item arrived.
         eager: dispatch whenever the features stage is free. An idle worker then never delays a lone job; under load,
-            batches fill while the stage is busy.
+            batches fill while the stage is busy, and normal ones also for `GROWING_S` while another one runs.
         max_in_flight: maximum number of batches that run at once.
         max_bytes: maximum size of a batch. An item up to `max_bytes / max_batch_size` always fits; a larger one waits
             for a batch with enough room, and smaller items overtake it. A batch therefore holds at most twice
@@ -59,15 +60,16 @@ class BatchPolicy:
     max_in_flight: int = 4
     max_bytes: int = 32 << 20
 
-    def window_left_s(self, waiting: int, first_arrival: float, now: float) -> float:
+    def window_left_s(self, waiting: int, first_arrival: float, now: float, *, is_busy: bool = False) -> float:
         """Return for how many seconds so many items still wait for others, or 0 if their batch is due.
 
         Args:
             first_arrival: when the oldest of them arrived, on the clock of `now`.
+            is_busy: whether an earlier batch is running, behind which an eager one may grow.
         """
-        if self.eager or waiting >= self.max_batch_size:
+        if waiting >= self.max_batch_size or (self.eager and not is_busy):
             return 0.0
-        return max(0.0, first_arrival + self.max_wait - now)
+        return max(0.0, first_arrival + (GROWING_S if self.eager else self.max_wait) - now)
 
     def short_size(self, jobs_within: Callable[[float], int]) -> int:
         """Return the size of a batch that takes about `SHORT_BATCH_S`, given how many jobs fit into a time."""
@@ -114,36 +116,22 @@ class ComputeLimits:
     max_overlap: float = 4.0
     canary_timeout_s: float = 3.0
 
-
-@record
-class PlannedRun:
-    """A group of batch items that will go through the ONNX model in a single call.
-
-    Attributes:
-        shape: shape of the features. Runs with the same version and shape can be merged, up to `capacity` items.
-    """
-
-    version: ModelVersion
-    shape: tuple[int, ...]
-    items: Sequence[Item]
-    capacity: int
-    memory_bytes: int
-
     @property
-    def warm_up_each_s(self) -> float:
-        """Seconds of inference per item in a full batch, as measured when the version was loaded."""
-        return self.version.model.session.full_batch_s / self.capacity
+    def per_run(self) -> RunLimits:
+        """The limits of one run, which neither keeps other jobs waiting long nor takes the memory of other runs."""
+        return RunLimits(self.max_batch_size, TIME_SLICE_IQ, self.memory_bytes // _RUNS_AT_ONCE)
 
 
 @record
 class JobGroup:
-    """Jobs that are computed and answered together.
+    """Jobs of one model version that are computed and answered together.
 
     Attributes:
         oversized: the errors of the items that exceed the whole memory budget. These items are in no run.
         large: whether the work exceeds one time slice. Each run is then scheduled separately.
     """
 
+    version: ModelVersion
     jobs: Sequence[AdmittedJob]
     runs: Sequence[PlannedRun]
     oversized: dict[Item, TooLarge]
@@ -159,7 +147,7 @@ def plan(jobs: Iterable[AdmittedJob], cached: Container[Item], limits: ComputeLi
 
 
 def _pack_jobs(jobs: Iterable[AdmittedJob], max_items: int) -> Iterator[list[AdmittedJob]]:
-    """Group jobs so that each group has at most `max_items` batch items and `TIME_SLICE_IQ` IQ values.
+    """Group jobs so that each group has one version, and at most `max_items` items and `TIME_SLICE_IQ` IQ values.
 
     A job that exceeds either limit forms a group by itself.
     """
@@ -167,7 +155,8 @@ def _pack_jobs(jobs: Iterable[AdmittedJob], max_items: int) -> Iterator[list[Adm
     items = iq = 0
     for job in jobs:
         job_iq = sum(map(_IQ_COUNT, job.items))
-        if group and (items + len(job.items) > max_items or iq + job_iq > TIME_SLICE_IQ):
+        is_full = items + len(job.items) > max_items or iq + job_iq > TIME_SLICE_IQ
+        if group and (is_full or job.version is not group[0].version):
             yield group
             group, items, iq = [], 0, 0
         group.append(job)
@@ -177,46 +166,21 @@ def _pack_jobs(jobs: Iterable[AdmittedJob], max_items: int) -> Iterator[list[Adm
 
 
 def _plan_group(jobs: Sequence[AdmittedJob], cached: Container[Item], limits: ComputeLimits) -> JobGroup:
-    items_by_kind: dict[RunKind, list[Item]] = {}
-    oversized = {}
-    count = iq = 0
-    for job in jobs:
-        features = job.version.model.plan
-        for item in job.items:
-            if item in cached:
-                continue
-            needed_bytes = _DECODED_BYTES * item.iq_count + _TENSOR_COPIES * features.item_bytes(item.length)
-            if needed_bytes > limits.memory_bytes:
-                oversized[item] = TooLarge(
-                    f"locating this recording needs {needed_bytes} bytes of memory, but this worker has only "
-                    f"{limits.memory_bytes} for computation (a part of HEIMDALL_MEMORY_BUDGET_BYTES): send a shorter "
-                    "recording"
-                )
-                continue
-            items_by_kind.setdefault((job.version, features.shape_key(item.length)), []).append(item)
-            count, iq = count + 1, iq + item.iq_count
-    runs = [run for kind, items in items_by_kind.items() for run in _plan_runs(kind, items, limits)]
+    version = jobs[0].version
+    items, oversized = [], {}
+    for item in [item for job in jobs for item in job.items if item not in cached]:
+        if (needed := needed_bytes(version.model, item)) <= limits.memory_bytes:
+            items.append(item)
+        else:
+            oversized[item] = TooLarge(
+                f"locating this recording needs {needed} bytes of memory, but this worker has only "
+                f"{limits.memory_bytes} for computation (a part of HEIMDALL_MEMORY_BUDGET_BYTES): send a shorter "
+                "recording"
+            )
+    runs = plan_runs(version.model, items, limits.per_run)
     large = (
-        count > limits.max_batch_size
-        or iq > TIME_SLICE_IQ
+        len(items) > limits.max_batch_size
+        or sum(map(_IQ_COUNT, items)) > TIME_SLICE_IQ
         or sum(run.memory_bytes for run in runs) > limits.memory_bytes
     )
-    return JobGroup(jobs, runs, oversized, large)
-
-
-def _plan_runs(kind: RunKind, items: Sequence[Item], limits: ComputeLimits) -> Iterator[PlannedRun]:
-    """Split batch items that have the same model version and feature shape into inference runs.
-
-    The size of a run is limited by `TIME_SLICE_IQ`, so that other jobs do not wait long, and by the memory that must
-    remain for concurrent runs.
-    """
-    version, shape = kind
-    iq_counts = list(map(_IQ_COUNT, items))
-    decoding_bytes = _DECODED_BYTES * max(iq_counts)
-    tensor_bytes = _TENSOR_COPIES * version.model.plan.item_bytes(items[0].length)
-    fitting = (limits.memory_bytes // _RUNS_AT_ONCE - decoding_bytes) // max(1, tensor_bytes)
-    capacity = max(1, min(version.model.contract.limited(limits.max_batch_size), fitting))
-    for time_slice in split(iq_counts, TIME_SLICE_IQ):
-        for start in time_slice[::capacity]:
-            run_items = items[start : min(start + capacity, time_slice.stop)]
-            yield PlannedRun(version, shape, run_items, capacity, decoding_bytes + len(run_items) * tensor_bytes)
+    return JobGroup(version, jobs, runs, oversized, large)

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import groupby
-from typing import Final
+from typing import Final, cast
 
 from heimdall.inference.model.session import Interrupter
 from heimdall.inference.runs import split
@@ -151,13 +151,13 @@ class TimeLimitedStage:
         self._executor.shutdown(wait=False, cancel_futures=True)
 
 
-async def all_of(steps: Sequence[Awaitable[None]]) -> None:
-    """Run the steps concurrently until all have finished, then raise the first exception, if any."""
+async def all_of[ResultT](steps: Sequence[Awaitable[ResultT]]) -> list[ResultT]:
+    """Run the steps concurrently until all have finished. Return their results, or raise the first exception."""
     if len(steps) == 1:
-        await steps[0]  # Saves a task and a future.
-        return
-    failures = [
-        result for result in await asyncio.gather(*steps, return_exceptions=True) if isinstance(result, BaseException)
-    ]
-    if failures:
-        raise failures.pop(0)  # If this frame kept it, its traceback would form a cycle that holds the batch.
+        return [await steps[0]]  # Saves a task and a future.
+    results = await asyncio.gather(*steps, return_exceptions=True)
+    if failures := [result for result in results if isinstance(result, BaseException)]:
+        # If this frame kept the exception, its traceback would form a cycle that holds the batch.
+        results.clear()
+        raise failures.pop(0)
+    return cast(list[ResultT], results)

@@ -13,7 +13,7 @@ from typing import Final
 
 import structlog
 
-from heimdall.infra.s3.client import S3Client
+from heimdall.infra.s3.blocking import BlockingS3Client
 from heimdall.infra.s3.failures import S3Error
 from heimdall.infra.whole_files import write_whole
 from worker.feedback.kept import JOB_BYTES, KeptJob, dataset_bytes
@@ -57,7 +57,7 @@ class Keeper:
     def __init__(self, policy: KeepPolicy, metrics: Metrics) -> None:
         self._policy = policy
         self._count = metrics.kept.labels
-        self._s3 = S3Client(_UPLOAD_S)
+        self._s3 = BlockingS3Client(_UPLOAD_S)
         self._waiting: SimpleQueue[KeptJob | None] = SimpleQueue()
         self._taken_bytes = self._done_bytes = 0  # Each is changed by one thread only.
         self._day, self._day_bytes, self._failing = "", 0, False
@@ -119,7 +119,7 @@ def try_writing(prefix: str) -> None:
     permission to delete.
     """
     if not prefix.startswith(FILE):
-        S3Client().put(f"{prefix}heimdall-doctor", b"")
+        BlockingS3Client().put(f"{prefix}heimdall-doctor", b"")
         return
     folder = _path(prefix) / _today()
     existing = next(path for path in (folder, *folder.parents) if path.exists())  # A keeper creates the rest.

@@ -1,6 +1,7 @@
-"""Choose answered jobs for a measurement that may take only a small share of the time, and none of the callers'."""
+"""Choose answered jobs for a measurement that may take only a small share of the time, and holds no job up."""
 
 import asyncio
+import math
 import random
 import time
 from collections import deque
@@ -18,10 +19,15 @@ The share of the jobs that are chosen is the share of the savings that is left, 
 _BACKLOG_BATCH: Final = 24
 """A batch of this many jobs shows that others wait. At most one of them is chosen, whatever time is saved up."""
 _HELD_BYTES: Final = 16 << 20
-"""Memory for the bodies of the chosen jobs that are put off while callers wait."""
+"""Memory for the bodies of the chosen jobs that are put off while the worker is busy."""
+_BUSY_S: Final = 0.2
+"""A batch of several jobs shows that jobs wait. The worker then counts as busy for so long, even between two batches.
+
+Near the peak load, spending the savings at once would double the 95th percentile of the latency.
+"""
 _PUT_OFF_S: Final = 2.0
 _RESERVE_S: Final = 0.29
-"""A job that was put off for `_PUT_OFF_S` is measured beside the callers, but only from the savings above this."""
+"""A job that was put off for `_PUT_OFF_S` is measured in a busy worker too, but only from the savings above this."""
 _LOOK_S: Final = 0.02
 
 
@@ -40,6 +46,7 @@ class Sampler:
         self._callers_wait = callers_wait
         self._clock = clock
         self._saved_s, self._saved_at = _SAVED_S, clock()
+        self._busy_until = -math.inf
         self._due = 0.0
         """The number of jobs that are to be chosen next, with its fraction."""
         self._put_off: deque[tuple[float, ComputedJob]] = deque()
@@ -47,9 +54,11 @@ class Sampler:
         self._has_put_off = asyncio.Event()
 
     def offer(self, answers: Sequence[Answer]) -> None:
-        """Choose as many of these jobs as the time allows. Measure them now, unless callers wait."""
+        """Choose as many of these jobs as the time allows. Measure them now, unless the worker is busy."""
         now = self._clock()
         self._saved_s, self._saved_at = min(_SAVED_S, self._saved_s + TIME_SHARE * (now - self._saved_at)), now
+        if len(answers) > 1:
+            self._busy_until = now + _BUSY_S
         eligible = 1 if len(answers) >= _BACKLOG_BATCH else len(answers)
         count, self._due = divmod(self._due + eligible * max(0.0, self._saved_s) / _SAVED_S, 1)
         if not count:
@@ -57,7 +66,7 @@ class Sampler:
         for index in sorted(random.sample(range(len(answers)), int(count))):
             if (computed := answers[index].computed) is None:
                 continue
-            if not self._put_off and not self._callers_wait():
+            if not self._put_off and not self._is_busy():
                 self._spend_on(computed)
             elif self._held_bytes < _HELD_BYTES:
                 self._put_off.append((now, computed))
@@ -74,14 +83,17 @@ class Sampler:
             if not self._put_off:
                 self._has_put_off.clear()
 
+    def _is_busy(self) -> bool:
+        return self._callers_wait() or self._clock() < self._busy_until
+
     def _take_next(self) -> bool:
         """Measure or drop the oldest job that was put off. Return False if it should wait longer."""
-        callers_wait = self._callers_wait()
-        if callers_wait and self._clock() < self._put_off[0][0] + _PUT_OFF_S:
+        is_busy = self._is_busy()
+        if is_busy and self._clock() < self._put_off[0][0] + _PUT_OFF_S:
             return False
         _, computed = self._put_off.popleft()
         self._held_bytes -= len(computed.job.delivery.dataset)
-        if self._saved_s > (_RESERVE_S if callers_wait else 0.0):
+        if self._saved_s > (_RESERVE_S if is_busy else 0.0):
             self._spend_on(computed)
         return True
 

@@ -1,5 +1,6 @@
 """Convert a `Capture` or `Arrivals` to the same dataset that a worker would read from the job message."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -9,10 +10,10 @@ from blake3 import blake3
 
 from heimdall.client.in_process.cores import keep_freed_memory
 from heimdall.inference.parsing.digests import input_digest
-from heimdall.inference.parsing.reading import read_arrivals_job, read_sigmf
-from heimdall.inference.parsing.recording import JobDataset
+from heimdall.inference.parsing.reading import check_header_size, read_arrivals_job, sigmf_dataset
+from heimdall.inference.parsing.recording import DatasetBody, JobDataset
 from heimdall.inputs.files.samples import Interleaved, Spool
-from heimdall.inputs.job.capture import Capture
+from heimdall.inputs.job.capture import Capture, described
 from heimdall.inputs.job.iq import sample_bytes
 from heimdall.numerics.signal.streamed import HELD_SAMPLES, Stream, StreamedSamples
 from heimdall.wire.job import JSON_CONTENT_TYPE, SIGMF_CONTENT_TYPE, Arrivals
@@ -37,9 +38,20 @@ def read_job(job: Capture | Arrivals) -> tuple[JobDataset, str]:
 
 def read_capture(capture: Capture) -> tuple[JobDataset, str]:
     """Return a capture's dataset and input digest, without copying float arrays or loading long recordings."""
+    capture = capture.corrected()
     if isinstance(capture.samples, StreamedSamples) and capture.samples.size <= HELD_SAMPLES:
         capture = capture.in_memory()
-    header = orjson.dumps(capture.metadata(), option=orjson.OPT_SERIALIZE_NUMPY).decode()
+    document, metadata = described(capture)
+    header = orjson.dumps(document, option=orjson.OPT_SERIALIZE_NUMPY).decode()  # It is part of the digest.
+    check_header_size(header)
+    size = capture.length * capture.num_channels * sample_bytes(capture.datatype)
+    recording = sigmf_dataset(metadata, metadata.capture_time, b"", size)
+    body, body_digest = _body(capture, recording.ranges)
+    return recording._replace(body=body), input_digest(None, SIGMF_CONTENT_TYPE, header, body_digest)
+
+
+def _body(capture: Capture, ranges: Sequence[tuple[int, int]]) -> tuple[DatasetBody, bytes]:
+    """Return a capture's samples in the form that is cheapest to decode, and their digest."""
     digest, samples = blake3(), capture.samples
     if isinstance(samples, StreamedSamples):
         keep_freed_memory()
@@ -52,20 +64,15 @@ def read_capture(capture: Capture) -> tuple[JobDataset, str]:
         for piece in samples.pieces():
             digest.update(piece.datatype.name.encode())
             digest.update(piece.body)
-        recording = _without_body(header, capture)
-        recording = recording._replace(body=tuple(samples.part(at, at + count) for at, count in recording.ranges))
-    elif isinstance(samples, bytes) or capture.datatype != "cf32_le":
+        return tuple(samples.part(at, at + count) for at, count in ranges), digest.digest()
+    if isinstance(samples, bytes) or capture.datatype != "cf32_le":
         body = capture.body()
-        digest.update(body)
-        recording = read_sigmf(header, body)
-    else:
-        iq = np.ascontiguousarray(capture.array()).view()
-        iq.flags.writeable = False
-        for start in range(0, capture.length, _DIGEST_PART):
-            digest.update(iq[:, start : start + _DIGEST_PART].T.tobytes())
-        recording = _without_body(header, capture)
-        recording = recording._replace(body=tuple(iq[:, at : at + count] for at, count in recording.ranges))
-    return recording, input_digest(None, SIGMF_CONTENT_TYPE, header, digest.digest())
+        return body, blake3(body).digest()
+    iq = np.ascontiguousarray(capture.array()).view()
+    iq.flags.writeable = False
+    for start in range(0, capture.length, _DIGEST_PART):
+        digest.update(iq[:, start : start + _DIGEST_PART].T.tobytes())
+    return tuple(iq[:, at : at + count] for at, count in ranges), digest.digest()
 
 
 def _spooled(samples: StreamedSamples) -> StreamedSamples:
@@ -81,12 +88,3 @@ def _spooled(samples: StreamedSamples) -> StreamedSamples:
             Stream(Interleaved(spool.append(pieces, "the resampled recording"), "cf32_le", 1), 0, channel.rate_hz)
         )
     return replace(samples, streams=tuple(streams))
-
-
-def _without_body(header: str, capture: Capture) -> JobDataset:
-    """Parse a capture's SigMF metadata, and validate it against the size that its message body would have.
-
-    The body itself is not built.
-    """
-    size = capture.length * capture.num_channels * sample_bytes(capture.datatype)
-    return read_sigmf(header, range(size))  # type: ignore[arg-type]  # Only its length is read.

@@ -1,7 +1,7 @@
 """Run jobs through an ONNX model file in the calling thread, with the same processing steps as a worker."""
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -9,9 +9,9 @@ from typing import Final
 from heimdall.client.in_process.captures import read_job
 from heimdall.client.in_process.cores import using_all_cores
 from heimdall.errors import LocalizationError, ModelRejected
-from heimdall.errors.jobs import InferenceFailed, JobError
+from heimdall.errors.jobs import JobError
 from heimdall.inference.fields.json_fields import Members
-from heimdall.inference.fixes import JobSpec, LocatedItem, read_fixes
+from heimdall.inference.fixes import JobSpec, LocatedItem, RawOutput, read_fixes
 from heimdall.inference.model.files import file_digest
 from heimdall.inference.model.loading import check_golden, load_model
 from heimdall.inference.model.session import SessionOptions
@@ -25,7 +25,9 @@ from heimdall.inference.results import (
     problem_members,
     result_members,
 )
-from heimdall.inference.runs import Item, Run, StepTimes, items_of, split
+from heimdall.inference.run_plan import PlannedRun, RunLimits, plan_runs
+from heimdall.inference.runner import compute
+from heimdall.inference.runs import Item, StepTimes, items_of
 from heimdall.inputs.job.capture import Capture
 from heimdall.numerics.signal.progress import reporting_progress
 from heimdall.wire.job import Arrivals, JobHeaders
@@ -37,11 +39,8 @@ LocalJob = tuple[Capture | Arrivals, str]
 Located = dict[Item, LocatedItem | JobError]
 
 _LOCAL: Final = "local"
-_RUN_SIZE: Final = 256
-"""Maximum number of jobs per ONNX run: enough to amortise its overhead, few enough to fit the CPU cache."""
-_RUN_BYTES: Final = 1 << 25
-"""Maximum size of the decoded samples or features in one ONNX run. A larger recording runs alone."""
-_DECODED_BYTES: Final = 8
+_RUN_LIMITS: Final = RunLimits(items=256, iq_count=1 << 22, memory_bytes=1 << 26)
+"""Runs are large enough to amortise their overhead, and hold at most 32 MiB of decoded samples or of features."""
 
 
 class FileModel:
@@ -118,54 +117,29 @@ class FileModel:
         def advance(count: int, fraction: float) -> None:
             progress((len(located) + fraction * count) / len(items))
 
-        for together in self._runs(items):
-            with reporting_progress(partial(advance, len(together))):
-                located.update(self._locate(together))
+        # Neighbours with the same number of receivers get their features in one call.
+        in_order = sorted(items, key=lambda item: item.job.recording.channels)
+        for planned in plan_runs(self.model, in_order, _RUN_LIMITS):
+            with reporting_progress(partial(advance, len(planned.items))):
+                located.update(self._locate(planned))
             progress(len(located) / len(items))
         return located
 
-    def _runs(self, items: Sequence[Item]) -> Iterator[Sequence[Item]]:
-        """Group the items to locate into inference batches, sorted by number of receivers.
-
-        Each batch is limited in size, and its items all have the same feature shape.
-        """
-        plan, most = self.model.plan, self.model.contract.limited(_RUN_SIZE)
-        kinds: dict[tuple[bool, tuple[int, ...]], list[Item]] = {}
-        for item in sorted(items, key=lambda item: item.job.recording.channels):
-            kinds.setdefault((item.length > 0, plan.shape_key(item.length)), []).append(item)
-        for alike in kinds.values():
-            least = max(_RUN_BYTES // most, plan.item_bytes(alike[0].length))
-            for part in split([max(least, _DECODED_BYTES * item.iq_count) for item in alike], _RUN_BYTES):
-                yield alike[part.start : part.stop]
-
-    def _locate(self, items: Sequence[Item]) -> Located:
-        run = Run.allocate(self.model, items)
-        run.fill(range(len(items)))
-        located: Located = {}
-        for item, failure in run.errors.items():
-            if not isinstance(failure, JobError):
-                raise failure
-            located[item] = failure
-        return located | self._compute(run.without_errors()) if run.decoded else located
-
-    def _compute(self, run: Run) -> Located:
-        started = time.perf_counter()
+    def _locate(self, planned: PlannedRun) -> Located:
+        errors: Located = {}
+        outputs: dict[Item, RawOutput] = {}
+        for item, output in compute(planned).items():
+            if isinstance(output, RawOutput):
+                outputs[item] = output
+            elif isinstance(output, JobError):
+                errors[item] = output
+            else:
+                raise output
         try:
-            outputs = run.compute()
-        except RuntimeError as error:
-            if len(run.items) == 1:
-                return {run.items[0]: InferenceFailed(str(error))}
-            singly = (self._compute(run.part([row])) for row in range(len(run.items)))  # Find the one at fault.
-            return {item: fix for located in singly for item, fix in located.items()}
-        took_s = time.perf_counter() - started
-        for times in {item.times for item in run.items}:  # The items of a batch job share theirs.
-            times.inference += took_s
-        try:
-            pairs = zip(run.items, outputs, strict=True)
-            fixes = read_fixes(self.model, [(item.job, item.index, output) for item, output in pairs])
+            fixes = read_fixes(self.model, [(item.job, item.index, output) for item, output in outputs.items()])
         except ValueError as error:  # A worker finds this out in its warm-up.
             raise ModelRejected(f"the model's outputs do not match its contract: {error}") from error
-        return dict(zip(run.items, fixes, strict=True))
+        return errors | dict(zip(outputs, fixes, strict=True))
 
 
 def _refusal(problem: dict[str, object]) -> LocalizationError:

@@ -4,12 +4,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from typing import Any, Final, NamedTuple, cast
 
-from pydantic import BaseModel
-
 from heimdall.client.steps.assumptions import weigh_assumptions
 from heimdall.client.steps.widen import Scaling, scale_variances
 from heimdall.errors import HeimdallError, LocalizationError
-from heimdall.inference.fields.json_fields import Members, attach_warnings, encode_members, parse_members
+from heimdall.inference.fields.json_fields import Members, attach_warnings, encode_members
 from heimdall.inference.fields.local_positions import add_local_positions
 from heimdall.inference.parsing.dates import date_of
 from heimdall.inputs.job.omissions import InputReport
@@ -17,7 +15,7 @@ from heimdall.inputs.job.transmission import Transmission, frame_of_job
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import JobResult, LocalizationResult
+from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 from heimdall.wire.warnings import WARNING_TABLE, WarningCode, Warnings
 
 Result = JobResult | SampleResult
@@ -48,77 +46,81 @@ _OMITTED: Final = {
 class CompletedTransmission:
     """A transmission with its result or error.
 
+    Every step works on a result's JSON fields, however it has arrived. The result object is a view of them. Either is
+    made from the other only on demand, because that takes about as long as locating times of arrival.
+
     Args:
         transmission: the input that was located.
-        answer: an error, a result object, or the result as a dict of JSON fields. A dict is parsed only on demand,
-            because parsing takes about as long as locating times of arrival.
+        answer: an error, a result object, or the result as a dict of JSON fields.
     """
 
-    __slots__ = ("_answer", "error", "transmission")
+    __slots__ = ("_kind", "_members", "_parsed", "error", "transmission")
 
     def __init__(self, transmission: Transmission, answer: RawOutcome) -> None:
-        self.transmission, self._answer = transmission, answer
-        self.error = answer if isinstance(answer, HeimdallError) else None
+        self.transmission = transmission
+        self.error: HeimdallError | None = None
+        self._members: Members = {}
+        self._kind: type[Result] = LocalizationResult
+        self._parsed: Result | None = None
+        if isinstance(answer, HeimdallError):
+            self.error = answer
+        elif isinstance(answer, dict):
+            self._members, self._kind = answer, BatchResult if "predictions" in answer else LocalizationResult
+        else:
+            self._parsed, self._kind = answer, type(answer)
+
+    @property
+    def members(self) -> Members:
+        """The result's JSON fields, to be read only. GeoJSON values may be pre-encoded. Raises the job's error."""
+        if self.error:
+            raise copy(self.error)
+        if self._parsed is not None and not self._members:
+            self._members = cast(Members, self._parsed.model_dump(mode="json"))
+        return self._members
+
+    def members_to_change(self) -> Members:
+        """Return `members` for changing them in place. The result is parsed again when it is next needed."""
+        members, self._parsed = self.members, None
+        return members
 
     @property
     def result(self) -> Result:
-        """The parsed result. Accessing it raises the error if the job failed."""
-        if isinstance(self._answer, HeimdallError):
-            raise copy(self._answer)
-        if isinstance(self._answer, dict):
-            self._answer = parse_members(self._answer)
-        return self._answer
+        """The result object, of the class that it came in. Accessing it raises the error if the job failed."""
+        if self._parsed is None:
+            self._parsed = self._kind.model_validate_json(encode_members(self.members))
+        return self._parsed
 
     @property
     def result_without_geojson(self) -> Result:
         """Like `result`, but a single fix's `geojson` may be empty. Its rings take most of the time to parse."""
-        if isinstance(self._answer, dict) and "position" in self._answer:
-            return parse_members(self._answer | {"geojson": {}})
+        if self._parsed is None and "position" in self._members:
+            return self._kind.model_validate_json(encode_members(self._members | {"geojson": {}}))
         return self.result
-
-    @property
-    def members(self) -> Members:
-        """The result as a dict of JSON fields, which avoids parsing it. GeoJSON values may be pre-encoded."""
-        return self._answer if isinstance(self._answer, dict) else cast(Members, self.result.model_dump(mode="json"))
 
     @property
     def flags(self) -> Sequence[str]:
         """The flags of a single fix. Anything else has none."""
-        flags: Sequence[str] = (
-            self._answer.get("flags", ()) if isinstance(self._answer, dict) else getattr(self._answer, "flags", ())
-        )
-        return flags
+        return () if self.error else self.members.get("flags", ())
 
     def rejected(self) -> list[tuple[str, str]]:
         """Return (receiver id, reason) for each receiver that the model excluded from the fix.
 
         Receivers that the client excluded before sending the job are not listed.
         """
-        answer = self._answer
-        if isinstance(answer, dict):
-            fixes = answer.get("predictions", [answer])
-            ignored = [(entry["id"], entry["reason"]) for fix in fixes for entry in fix.get("receivers_ignored", ())]
-        else:
-            fixes = getattr(answer, "predictions", [answer])
-            ignored = [(entry.id, entry.reason) for fix in fixes for entry in getattr(fix, "receivers_ignored", ())]
+        ignored = [
+            (entry["id"], entry["reason"]) for fix in self._fixes() for entry in fix.get("receivers_ignored", ())
+        ]
         by_client = {(entry.id, entry.reason) for entry in self.transmission.ignored}
         return [entry for entry in ignored if entry not in by_client]
 
     def warnings(self) -> dict[str, str]:
         """Return the warnings of the fix, or of all fixes of a batch, as {code: message}."""
-        answer = self._answer
-        if isinstance(answer, dict):
-            fixes = answer.get("predictions", [answer])
-            return {entry["code"]: entry["detail"] for fix in fixes for entry in fix.get("warnings", ())}
-        fixes = getattr(answer, "predictions", [answer])
-        return {entry.code: entry.detail for fix in fixes for entry in getattr(fix, "warnings", ())}
+        return {entry["code"]: entry["detail"] for fix in self._fixes() for entry in fix.get("warnings", ())}
 
     def json(self, more: Mapping[str, Any]) -> bytes:
         """Serialise the result as JSON, with the extra fields in `more`."""
-        members = self.members
-        # A parsed sample of a batch has a position too, but lacks keys that have no default.
-        is_fix = "position" in members if members is self._answer else isinstance(self._answer, LocalizationResult)
-        return encode_members({**(_OMITTED if is_fix else {}), **members, **more})
+        omitted = _OMITTED if issubclass(self._kind, LocalizationResult) else {}
+        return encode_members({**omitted, **self.members, **more})
 
     def complete(self) -> CompletedTransmission:
         """Add the transmission's date, source, excluded receivers, local position and warnings to the result.
@@ -131,7 +133,7 @@ class CompletedTransmission:
         context = transmission.ignored or transmission.source or transmission.doubts or transmission.assumed
         if self.error or not (frame or date or context or transmission.pooled):
             return self
-        members = self.members
+        members = self.members_to_change()
         members["capture_time"] = members["capture_time"] or date
         if transmission.source is not None:
             members["source"] = transmission.source
@@ -140,23 +142,22 @@ class CompletedTransmission:
         if transmission.has_moved:
             name = transmission.source or members["session_id"] or "the transmitter"
             attach_warnings(members, {WarningCode.SOURCE_MOVED: _MOVED.format(name)})
-        for fix in members.get("predictions", [members]):
-            if "position" in fix and transmission.ignored:
+        for fix in self._fixes():
+            if transmission.ignored:
                 ignored = [receiver.model_dump() for receiver in transmission.ignored]
                 fix["receivers_ignored"] = [*fix["receivers_ignored"], *ignored]
-            if "position" in fix and frame:
+            if frame:
                 add_local_positions(fix, frame)
-            if "position" in fix and transmission.assumed:
+            if transmission.assumed:
                 attach_warnings(fix, weigh_assumptions(fix, transmission.assumed))
-        self.keep(members)
         if doubts := transmission.doubts:
             warn([Objection(self, doubts)])
         return self
 
-    def keep(self, members: Members) -> None:
-        """Replace the result's JSON fields. If the result is a parsed object, rebuild it with the same class."""
-        if isinstance(self._answer, BaseModel):
-            self._answer = self._answer.model_validate_json(encode_members(members))
+    def _fixes(self) -> list[Members]:
+        """Return the single fix, or those of a batch without its errors. A failed job has none."""
+        fixes = [] if self.error else self.members.get("predictions", [self.members])
+        return [fix for fix in fixes if "position" in fix]
 
 
 class Objection(NamedTuple):
@@ -170,12 +171,10 @@ class Objection(NamedTuple):
 
 def warn(objections: Sequence[Objection]) -> None:
     """Add the warnings to their fixes, and widen those."""
-    objected = [(objection, objection.outcome.members) for objection in objections]
+    objected = [(objection, objection.outcome.members_to_change()) for objection in objections]
     for objection, fix in objected:
         attach_warnings(fix, objection.warnings, with_flags=objection.with_flags)
     scale_variances(Scaling(fix, fix, objection.variance_factor) for objection, fix in objected)
-    for objection, fix in objected:
-        objection.outcome.keep(fix)
 
 
 def report_warnings(report: InputReport, outcomes: Iterable[CompletedTransmission]) -> None:

@@ -63,13 +63,31 @@ def locate_batch(
     Raises:
         CaptureError: an option is not valid.
     """
+    return locate_requests(backend, prepare_batch(batch, options, review), options, progress, review)
+
+
+def prepare_batch(
+    batch: Sequence[Transmission], options: JobOptions, review: Review | None = None, *, ci16: bool = False
+) -> list[Request]:
+    """Check the options, and prepare a batch for `locate_requests`. See `before_transport`."""
     check_options(options, JobOptions.__annotations__)
     context_headers(options.get("context"))  # One error for the option, not one for each job.
-    requests = before_transport(batch, options, review)
-    valid = [request for request in requests if request.error is None]
+    requests = before_transport(batch, options, review, ci16=ci16)
     if (truth := options.get("truth")) is not None:  # One error for the option, not one for each job.
-        for frame in {frame_of_job(request.transmission.job) for request in valid}:
+        for frame in {frame_of_job(request.transmission.job) for request in requests if request.error is None}:
             truth_headers(truth, frame)
+    return requests
+
+
+def locate_requests(
+    backend: Backend,
+    requests: Sequence[Request],
+    options: JobOptions,
+    progress: Progress | None = None,
+    review: Review | None = None,
+) -> list[CompletedTransmission]:
+    """Locate a prepared batch, and return its outcomes in order. Pass the options and review of `prepare_batch`."""
+    valid = [request for request in requests if request.error is None]
     answers = backend.answers(valid, options, progress or (lambda _: None))
     return after_transport(requests, answers, review, options.get("report"))
 

@@ -43,11 +43,7 @@ GivenReceivers = FilePath | Sequence[Receiver]
 
 @dataclass(frozen=True, slots=True)
 class Recordings:
-    """Reads recordings from files or folders. See `load_scenes` for `limit_bytes` and `each_capture`.
-
-    Attributes:
-        timing_matters: whether the model may use times of arrival. If not, `read` logs no notes about timing.
-    """
+    """Reads recordings from files or folders. See `load_scenes` for `limit_bytes` and `each_capture`."""
 
     files: Sequence[str]
     reading: ReadOptions
@@ -55,7 +51,6 @@ class Recordings:
     job_id: str | None = None
     each_capture: bool = False
     report: InputReport = field(default_factory=InputReport)
-    timing_matters: bool = True
 
     def read(self, *, is_repeat: bool = False) -> list[Transmission]:
         """Return one transmission for each set of simultaneous recordings in the files.
@@ -88,7 +83,7 @@ class Recordings:
             if self.job_id is None and any(isinstance(note, NotChosen) for note in notes):
                 notes.append("to get a fix from every capture, give --each-capture")
         finally:
-            relevant = (note for note in notes if self.timing_matters or not isinstance(note, AboutTiming))
+            relevant = (note for note in notes if self.reading.timing_matters or not isinstance(note, AboutTiming))
             log_notes(logger, relevant, self.report)
         if self.job_id is not None and len(transmissions) > 1:
             raise CaptureError(

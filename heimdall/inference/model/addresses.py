@@ -5,8 +5,8 @@ from typing import Final
 
 MLFLOW_SCHEMES: Final = ("models:", "runs:")
 ADDRESS_HELP: Final = (
-    "The model: an .onnx file, `builtin`, or an MLflow URI (models:/NAME@ALIAS, models:/NAME/VERSION, runs:/RUN/PATH "
-    "or models:/m-ID)."
+    "The model: an .onnx file, `builtin`, or an MLflow URI (models:/NAME@ALIAS, models:/NAME/VERSION, "
+    "models:/NAME/STAGE, runs:/RUN/PATH or models:/m-ID)."
 )
 CONTRACT_HELP: Final = (
     "The model's contract file. Default: the contract embedded in the model, or else contract.json beside it. For a "

@@ -22,7 +22,15 @@ from heimdall.numerics.signal.misread import why_misread
 from heimdall.numerics.signal.resampling import resample
 from heimdall.numerics.signal.streamed import Oscillator, StreamedSamples
 from heimdall.wire.geo import Receiver
-from heimdall.wire.sigmf import CLOCKS, EXTENSION_NAME, EXTENSION_VERSION, Datatype, SampleRange, SigmfMetadata
+from heimdall.wire.sigmf import (
+    CLOCKS,
+    EXTENSION_NAME,
+    EXTENSION_VERSION,
+    Datatype,
+    SampleRange,
+    SigmfMetadata,
+    with_known_global,
+)
 from heimdall.wire.text import abridged
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
@@ -228,12 +236,16 @@ class Capture:
 
 def checked_metadata(capture: Capture) -> dict[str, Any]:
     """Return a capture's SigMF metadata without applying clock calibration. Raise CaptureError if it is invalid."""
+    return described(capture)[0]
+
+
+def described(capture: Capture) -> tuple[dict[str, Any], SigmfMetadata]:
+    """Return `checked_metadata`, both as a document and as the object that a worker would parse from it."""
     document = {"global": _global(capture), "captures": [_capture(capture)], "annotations": []}
     try:
-        SigmfMetadata.model_validate(document)
+        return document, SigmfMetadata.model_validate(with_known_global(document))
     except ValidationError as error:
         raise CaptureError(f"the metadata is not valid: {explain(error)}") from None
-    return document
 
 
 def middle_ns(capture: Capture) -> int:

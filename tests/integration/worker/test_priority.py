@@ -33,7 +33,7 @@ def slow_model(monkeypatch):
     async def slowly(executor, *arguments):
         async with locks.setdefault(executor, asyncio.Lock()):
             await asyncio.sleep(0.02)
-        await infer(executor, *arguments)
+        return await infer(executor, *arguments)
 
     monkeypatch.setattr(Executor, "infer", slowly)
 

@@ -207,12 +207,12 @@ async def test_promoted_canary_is_not_retired(by_hand):
 
 async def test_shutdown_continues_when_one_component_fails_to_close(monkeypatch):
     """If cancelling the job intake raises, the HTTP server and the intake are still closed."""
-    closed = Mock()
+    closed = AsyncMock()
     monkeypatch.setattr(Intake, "cancel", AsyncMock(side_effect=RuntimeError("cannot cancel")))
     monkeypatch.setattr(Intake, "close", closed)
     with pytest.raises(RuntimeError, match="cannot cancel"):
         async with running_service(without_servers(), ready=False) as worker:
             await worker.get("/health/live")
-    closed.assert_called_once_with()
+    closed.assert_awaited_once_with()
     with pytest.raises(OSError, match="Cannot connect"):
         await worker.get("/health/live")

@@ -3,25 +3,25 @@
 from collections.abc import Sequence
 
 from heimdall.errors.jobs import InferenceFailed, JobError
-from heimdall.inference.fixes import LocatedItem, RawOutput
-from heimdall.inference.runs import Item, Run
+from heimdall.inference.fixes import LocatedItem
+from heimdall.inference.runner import ItemOutputs, compute
 from worker.batch.admission import AdmissionRules, AdmittedJob, readmit
 from worker.batch.answers import ComputedJob, read_outputs
-from worker.batch.plan import ComputeLimits, PlannedRun, plan
+from worker.batch.plan import ComputeLimits, plan
 from worker.rollout.versions import ModelVersion
 
 
 def _locate_together(
     jobs: Sequence[ComputedJob], version: ModelVersion, limits: ComputeLimits
 ) -> list[Sequence[LocatedItem | JobError]]:
-    """Return each job's results on the given version. Raise `RuntimeError` if inference fails."""
+    """Return each job's results on the given version."""
     readmitted = [readmit(original.job, version, AdmissionRules(max_overlap=limits.max_overlap)) for original in jobs]
     admitted = [job for job in readmitted if isinstance(job, AdmittedJob)]
-    outputs: dict[Item, RawOutput | Exception] = {}
+    outputs: ItemOutputs = {}
     for group in plan(admitted, (), limits):
         outputs.update(group.oversized)
         for planned in group.runs:
-            outputs.update(_compute(planned))
+            outputs.update(compute(planned))
     computed = iter(read_outputs(admitted, outputs))
     return [
         next(computed).results if isinstance(job, AdmittedJob) else [job.error] * len(original.results)
@@ -34,7 +34,7 @@ def locate_each(
 ) -> list[Sequence[LocatedItem | JobError]]:
     """Return each job's results on the given version.
 
-    A failed batch is retried job by job, so that one bad job does not fail the rest.
+    If the model's outputs cannot be read, the jobs are retried one by one, so that one bad job does not fail the rest.
     """
     try:
         return _locate_together(jobs, version, limits)
@@ -42,10 +42,3 @@ def locate_each(
         if len(jobs) == 1:
             return [[InferenceFailed(str(error))] * len(jobs[0].results)]
         return [results for job in jobs for results in locate_each([job], version, limits)]
-
-
-def _compute(planned: PlannedRun) -> dict[Item, RawOutput | Exception]:
-    run = Run.allocate(planned.version.model, planned.items)
-    run.fill(range(len(run.items)))
-    filled = run.without_errors()
-    return {**run.errors, **dict(zip(filled.items, filled.compute() if filled.items else (), strict=True))}

@@ -52,7 +52,7 @@ _WINDOW_MARGIN_S: Final = 0.1
 """A window closes so long before the last moment at which its jobs could start in time. Estimates and timers err."""
 _FIRST_SIZE: Final = 8
 """Size of a slow model's first batch of several jobs. Its time shows whether larger ones are worth it."""
-_GROWING_S: Final = 0.1
+_ENOUGH_WORK_S: Final = 0.1
 """Two batches with so much work keep the threads busy, while the next one is looked up in Redis and parsed."""
 _REPLIES: Final = 5
 """Batches whose median time for storing and replying is expected of the next one."""
@@ -238,7 +238,7 @@ class NormalLane[Job](Lane[Job]):
         """Return the seconds until the next batch is due, or None if that depends on something other than time."""
         if not self.waiting or not self.is_free:
             return None
-        return self.policy.window_left_s(len(self.waiting), self.waiting[0].arrival, now)
+        return self.policy.window_left_s(len(self.waiting), self.waiting[0].arrival, now, is_busy=bool(self.running))
 
     def cut(self, now: float) -> list[Ticket[Job]]:
         """Remove and return the jobs of the next batch, or none if no batch is due."""
@@ -336,7 +336,7 @@ class UrgentLane[Job](Lane[Job]):
         if has_window and not is_quick:
             self._note_backlog(now)
         # A batch that would only wait behind two others had better wait here, where it can grow.
-        if len(computing) > 1 and self.in_flight_s > (_GROWING_S if self.jobs_waiting < full else slice_s):
+        if len(computing) > 1 and self.in_flight_s > (_ENOUGH_WORK_S if self.jobs_waiting < full else slice_s):
             return 0
         if is_quick or (has_window and now >= self.backlog_at + _BACKLOG_MEMORY_S):
             return full

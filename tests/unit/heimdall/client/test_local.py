@@ -4,7 +4,6 @@ import itertools
 import json
 import subprocess
 import sys
-import time
 import tracemalloc
 from dataclasses import replace
 from types import SimpleNamespace
@@ -15,10 +14,10 @@ import pytest
 from blake3 import blake3
 
 from heimdall.client import local
-from heimdall.client.in_process import file_model
 from heimdall.client.local import Locator, locate
 from heimdall.client.transport.job_message import make_job
 from heimdall.errors import CaptureError, LocalizationError, ModelRejected
+from heimdall.inference import runner
 from heimdall.inference.parsing.digests import input_digest
 from heimdall.inputs.job.capture import Capture
 from tests.support.captures import simulated, windows
@@ -74,7 +73,7 @@ def test_inference_time_of_a_batch_job_counts_each_run_once(model, monkeypatch):
     """Four windows share one ONNX run, which takes one tick of a clock that advances whenever it is read."""
     locator, ticks = Locator(model), itertools.count()
     batch = capture(windows=windows(*[(0, 1024)] * 4))
-    monkeypatch.setattr(file_model, "time", SimpleNamespace(perf_counter=lambda: next(ticks), monotonic=time.monotonic))
+    monkeypatch.setattr(runner, "time", SimpleNamespace(perf_counter=lambda: next(ticks)))
     assert locator.request(batch).inference_time_ms == 1000
 
 

@@ -50,7 +50,7 @@ class Queue:
         """Prepare an inference run that has one batch item for each given signal amplitude."""
         jobs = admitted(version, *(sigmf_message(1, body=tone(0, amplitude=amplitude)) for amplitude in amplitudes))
         [group] = plan(jobs, (), ComputeLimits(CAPACITY))
-        return FilledRun(group.runs[0], filled_runs(jobs, CAPACITY)[0])
+        return FilledRun(version, group.runs[0], filled_runs(jobs, CAPACITY)[0])
 
     def positions(self, runs):
         """Return the model's raw position output for each batch item of the given inference runs."""
@@ -58,7 +58,7 @@ class Queue:
 
     async def waiting(self, runs):
         """Queue the given inference runs behind a single-item run that blocks the model, and return all their tasks."""
-        first = asyncio.create_task(self.executor.infer([self.run(runs[0].planned.version, QUIET)], self.outputs))
+        first = asyncio.create_task(self.executor.infer([self.run(runs[0].version, QUIET)], self.outputs))
         assert await asyncio.to_thread(self.running.wait, 60)
         tasks = [asyncio.create_task(self.executor.infer([run], self.outputs)) for run in runs]
         await asyncio.sleep(0)
@@ -98,9 +98,8 @@ async def test_queued_inference_runs_are_merged_into_one_onnx_call(queue):
 
 async def test_merged_run_is_reported_once_with_all_its_jobs_and_without_their_wait(queue, monkeypatch):
     """Otherwise, the scheduler would take the time of a whole batch for that of a lone job."""
-    now, reported = [0.0], []
-    monkeypatch.setattr("worker.batch.executor.time", SimpleNamespace(perf_counter=lambda: now[0], monotonic=float))
-    queue.outputs.on_run = lambda _, cost: reported.append((cost.jobs, cost.seconds))
+    now = [0.0]
+    monkeypatch.setattr("heimdall.inference.runner.time", SimpleNamespace(perf_counter=lambda: now[0]))
     version = queue.version()
     runs = [queue.run(version, QUIET) for _ in range(3)]
     for run in runs:
@@ -110,8 +109,8 @@ async def test_merged_run_is_reported_once_with_all_its_jobs_and_without_their_w
     await asyncio.sleep(0)
     now[0] += 3600
     queue.release.set()
-    await asyncio.gather(*tasks)
-    assert reported == [(3, 9.0)]
+    _, *reported = await asyncio.gather(*tasks)
+    assert [[(cost.jobs, cost.seconds) for cost in costs] for costs in reported] == [[(3, 9.0)], [], []]
 
 
 async def test_merging_inference_runs_keeps_no_second_copy_of_their_tensors(queue):
@@ -172,4 +171,4 @@ async def test_cancelled_inference_run_is_skipped_and_does_not_block_the_queue(q
     queue.release.set()
     await asyncio.gather(first, *tasks[1::2])
     assert queue.sizes == [1, 2]
-    assert [bool(run.outputs) for run in runs] == [False, True, False, True]
+    assert [run.run.items[0] in queue.outputs.by_item for run in runs] == [False, True, False, True]

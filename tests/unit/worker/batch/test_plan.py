@@ -66,3 +66,14 @@ def test_inference_runs_are_sequential_if_their_total_memory_exceeds_the_budget(
     run_bytes = 16 * 200 + 2 * version.model.plan.item_bytes(200)
     assert planned(version, 1, 1, memory_bytes=2 * run_bytes) == [(2, [1, 1], False)]
     assert planned(version, 1, 1, memory_bytes=2 * run_bytes - 1) == [(2, [1, 1], True)]
+
+
+def test_jobs_of_different_versions_never_share_a_group(version, tmp_path):
+    """A group's runs all go to one model."""
+    other = load(tmp_path, version="8")
+    jobs = [*admitted(version, sigmf_message(), sigmf_message()), *admitted(other, sigmf_message())]
+    groups = plan(jobs, (), ComputeLimits())
+    assert [(group.version, group.runs[0].model, len(group.jobs)) for group in groups] == [
+        (version, version.model, 2),
+        (other, other.model, 1),
+    ]

@@ -30,9 +30,9 @@ def test_measuring_keeps_to_its_share_of_the_time(monkeypatch):
 
     def count(seconds, per_second):
         before = len(desk.measured)
-        for _ in range(seconds * per_second // 10):
-            desk.now += 10 / per_second
-            desk.sampler.offer([answer()] * 10)
+        for _ in range(seconds * per_second):
+            desk.now += 1 / per_second
+            desk.sampler.offer([answer()])
         return len(desk.measured) - before
 
     assert count(1000, 1) > 950
@@ -40,12 +40,20 @@ def test_measuring_keeps_to_its_share_of_the_time(monkeypatch):
     assert count(10, 1000) == pytest.approx(100, rel=0.1)
 
 
-def test_a_backlog_does_not_spend_the_saved_time(monkeypatch):
-    """Of each full batch, one job is measured, even if a rest has saved up time for more."""
+@pytest.mark.parametrize(("batch", "chosen"), [(2, 20), (32, 10)])
+async def test_jobs_of_a_busy_worker_are_measured_in_its_next_pause(monkeypatch, batch, chosen):
+    """Of each full batch, only one job is measured, even if a rest has saved up time for more."""
     desk = Desk(monkeypatch, 0.0)
+    running = asyncio.create_task(desk.sampler.run())
     for _ in range(10):
-        desk.sampler.offer([answer()] * 32)
-    assert len(desk.measured) == 10
+        desk.now += 0.1
+        desk.sampler.offer([answer()] * batch)
+    await asyncio.sleep(0.05)
+    assert not desk.measured
+    desk.now += 0.3
+    await until(lambda: not desk.sampler._put_off, "the pause")
+    assert len(desk.measured) == chosen
+    running.cancel()
 
 
 async def test_a_burst_is_measured_once_no_caller_waits(monkeypatch):
@@ -54,6 +62,7 @@ async def test_a_burst_is_measured_once_no_caller_waits(monkeypatch):
     running = asyncio.create_task(desk.sampler.run())
     desk.callers_wait = True
     desk.sampler.offer(burst)
+    desk.now += 1
     await asyncio.sleep(0.05)
     assert not desk.measured
     desk.callers_wait = False

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.waiting import until
 from worker.batch.plan import BatchPolicy
 from worker.batch.scheduling.batcher import MicroBatcher, ProgressTimes
 from worker.batch.scheduling.cost_model import RunCost
@@ -355,7 +356,7 @@ async def test_one_lane_does_not_hide_a_hang_in_the_other(hung, other, stepping)
     hung_since = batcher.progress_at(NO_STEPS)
     batcher.put(other)
     batcher.put(2 * hung, left_s=-1)
-    await settle()
+    await until(lambda: 2 * hung in ran)
 
     assert sorted(ran) == sorted([hung, other, 2 * hung])
     assert batcher.progress_at(replace(NO_STEPS, **{stepping: time.monotonic()})) == hung_since

@@ -47,6 +47,21 @@ def test_answers_are_in_time_for_a_busy_caller_even_if_the_prefetch_is_full():
     assert len(in_time) / 3 >= 0.8 * world.model.capacity
 
 
+@pytest.mark.parametrize(
+    ("job_s", "urgent", "sizes"), [(0.02, False, [1, 3, 1]), (0.02, True, [1, 1, 1, 1, 1]), (0.5, False, [1, 3, 1])]
+)
+def test_normal_jobs_gather_while_a_batch_runs(job_s, urgent, sizes):
+    """The first and the last job find the worker idle, and start at once. A slow batch does not hold the next back."""
+    world = Simulation(Model(job_s))
+    for time in (0.0, 0.002, 0.004, 0.006, 10.0):
+        world.call(time, urgent=urgent)
+    started = []
+    for time in (0.001, 0.11, 10.001):
+        world.at(time, lambda: started.append(len(world.batch_sizes)))
+    world.run()
+    assert (world.batch_sizes, started) == (sizes, [1, len(sizes) - 1, len(sizes)])
+
+
 def test_jobs_that_are_given_up_share_their_round_trips():
     """Rejecting them one by one would take the processor from the jobs that can still be answered."""
     world = Simulation(Model(0.01))

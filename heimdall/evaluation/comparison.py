@@ -14,7 +14,7 @@ from typing import Any, Final
 import numpy as np
 
 from heimdall.errors import CaptureError
-from heimdall.evaluation.intervals import Estimate, bootstrapped, resampled_blocks
+from heimdall.evaluation.intervals import Estimate, Resamples, bootstrapped
 from heimdall.evaluation.report import METRICS, Evaluation, as_figures, as_summary
 from heimdall.evaluation.scenes import FailedScene, LocatedScene, blocks_of
 from heimdall.wire.text import printable
@@ -150,7 +150,7 @@ def _estimates(pairs: Sequence[Pair], blocks: Sequence[str]) -> dict[str, Estima
     if not pairs:
         return {f"{name}_m": Estimate(math.nan) for name in _QUANTILES}
     differences_m = np.array([pair.difference_m for pair in pairs])
-    samples = resampled_blocks(blocks) if len(set(blocks)) > 1 else []
+    samples = Resamples(blocks)
     return {f"{name}_m": bootstrapped(differences_m, samples, quantile) for name, quantile in _QUANTILES.items()}
 
 

@@ -10,6 +10,7 @@ import re
 import unicodedata
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -45,7 +46,11 @@ _COLUMNS: Final = {
 }
 _POSITION: Final = ("latitude", "longitude")
 _NEEDED: Final = ("task", *_POSITION)
+_MISSING: Final = frozenset({"na", "n/a", "#n/a", "<na>", "nan", "null", "none"})
+"""How R, pandas, databases and spreadsheets write a missing value, in lower case."""
 _WHOLE_NUMBER: Final = re.compile(r"0*(\d+?)(?:[.,]0+)?")
+_SPLIT_NUMBER: Final = re.compile(r"[+-]?\d+,\d+")
+_PLAIN_NUMBER: Final = re.compile(r"[+-]?\d+(?:\.\d+)?")
 _ROUNDED: Final = re.compile(r"\d(?:[.,]\d+)?E\+\d+")
 """A long number as a spreadsheet saves it, without its last digits."""
 
@@ -71,7 +76,7 @@ class Matched(NamedTuple):
 def match_labels(table: Path, tasks: Sequence[Task]) -> Matched:
     """Read a table with the columns task, latitude and longitude, and perhaps block and sigma_m.
 
-    A row without a position is no label. Rows may be repeated, as long as they agree.
+    A row whose position is empty, or a missing value such as NA, is no label. Repeated rows must agree.
 
     Raises:
         CaptureError: the table is not valid, contradicts itself, has a row that fits several tasks, or fits no task.
@@ -105,13 +110,23 @@ def _columns(of_task: Sequence[str]) -> dict[str, str]:
     return _COLUMNS | dict.fromkeys(of_task, "task")
 
 
+def _without_missing(row: TableRow) -> TableRow:
+    """Empty the cells that stand for a missing value. A task may have any name."""
+    cells = {
+        field: cell for field, cell in row.cells.items() if field.startswith("task") or cell.casefold() not in _MISSING
+    }
+    return replace(row, cells=cells)
+
+
 def _labelled(row: TableRow) -> _Row | None:
+    row = _without_missing(row)
     for field in _NEEDED:
         if row.cells.get(f"{field}_2", row.cells.get(field)) != row.cells.get(field):
             raise CaptureError(f"{row.where}: two columns state the {field}, and they differ: remove or rename one")
     if row.cells.keys().isdisjoint(_POSITION):
         return None
     row.require(_NEEDED)
+    _refuse_split_degrees(row)
     numbers = row.numbers((*_POSITION, "sigma_m"))
     if numbers["latitude"] == numbers["longitude"] == 0:
         raise CaptureError(f"{row.where}: 0, 0 stands for an unknown position: leave both cells empty")
@@ -123,6 +138,18 @@ def _labelled(row: TableRow) -> _Row | None:
     if not 0 <= (sigma_m := numbers.get("sigma_m", 0.0)) < math.inf:
         raise CaptureError(f"{row.where}: sigma_m must be zero or more metres, not {sigma_m:g}")
     return _Row(row.where, printable(row.cells["task"]), Label(truth, row.cells.get("block"), sigma_m))
+
+
+def _refuse_split_degrees(row: TableRow) -> None:
+    """Refuse whole degrees whose decimals may have become the next cell, and pushed a number into a later column."""
+    cells = [cell for _, cell in row.columns] + [""]
+    places = [at for at, (field, _) in enumerate(row.columns) if field in _POSITION]
+    is_split = any(_SPLIT_NUMBER.fullmatch(f"{cells[at]},{cells[at + 1]}") for at in places)
+    if row.delimiter == "," and is_split and _PLAIN_NUMBER.fullmatch(cells[places[-1] + 1]):
+        raise CaptureError(
+            f"{row.where}: the position seems to have decimal commas: write numbers like 45.04, and whole degrees "
+            "like 45.0"
+        )
 
 
 def _match(

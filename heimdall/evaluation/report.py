@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from heimdall.errors import CaptureError
-from heimdall.evaluation.intervals import Estimate, Rows, bootstrap, bootstrapped, resampled_blocks, wilson
+from heimdall.evaluation.intervals import Estimate, Resamples, bootstrap, bootstrapped, wilson
 from heimdall.evaluation.scenes import FailedScene, LocatedScene, Scene, blocks_of, scores_of
 from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
 from heimdall.infra.whole_files import write_whole
@@ -84,7 +84,7 @@ def _estimates(scores: Scores, fixes: Sequence[LocatedScene]) -> tuple[dict[str,
         return dict.fromkeys(METRICS[2:], Estimate(math.nan)), "nothing was located"
     blocks, named = blocks_of(fixes), any(scene.block is not None for scene in fixes)
     count = len(set(blocks))
-    samples = resampled_blocks(blocks) if count > 1 else []
+    samples = Resamples(blocks)
     estimates = {
         name: bootstrapped(values, samples, quantile)
         for name, values, quantile in (
@@ -113,7 +113,7 @@ def _method(blocks: int, *, named: bool) -> str:
     return f"95 %, {f'bootstrap over {blocks} blocks' if named else 'coverage by Wilson, others by bootstrap'}"
 
 
-def _coverage(inside: NDArray[np.bool_], samples: Sequence[Rows], blocks: int) -> Estimate:
+def _coverage(inside: NDArray[np.bool_], samples: Resamples, blocks: int) -> Estimate:
     """Return the fraction of true positions inside their error ellipses, with a confidence interval.
 
     A bootstrap interval has zero width if every position is inside. It is therefore widened to at least the Wilson

@@ -1,6 +1,6 @@
 """Align recordings of free-running receivers to one start time and one sample rate."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from pathlib import Path
@@ -57,6 +57,9 @@ _FARTHEST_ZONE_S: Final = 14 * 3600
 _TIME_SCALES: Final = {18: "GPS time", 37: "TAI"}
 """Maps an offset from UTC in seconds to the time scale that has it. The offsets are valid since 2017."""
 
+_WriteTime = Callable[[int, str], str]
+"""Writes a time in nanoseconds for a note. The second argument names the recording, in case that fails."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Aligned:
@@ -75,6 +78,7 @@ class Aligned:
         ignored: the receivers that were excluded.
         is_further: whether this is an additional span, with fewer receivers than the best spans have.
         is_by_order: whether the files were matched with the user's receivers by their order, not by their names.
+        is_dated: whether the times are known. If not, they count from the start of the files.
         start_steps_ns: the step to which each receiver's start times may be rounded, judged by all its recordings.
         notes: messages for the user about how the files were read.
     """
@@ -92,6 +96,7 @@ class Aligned:
     index: int = 0
     is_further: bool = False
     is_by_order: bool = False
+    is_dated: bool = True
     start_steps_ns: Mapping[str, float] = field(default_factory=dict, hash=False)
     notes: tuple[str, ...] = ()
 
@@ -197,14 +202,20 @@ class Aligned:
             sample_rate=rate,
             center_frequency=centre_hz,
             receivers=tuple(map(_late_by, self.receivers, late_ns, strict=True)),
-            capture_time=write_instant(start_ns, self.title),
-            description=self._description(),
+            capture_time=write_instant(start_ns, self.title) if self.is_dated else None,
+            description=self._description() if self.is_dated else {},
             transmitter=retuned(self.transmitter, shift_hz),
         )
 
 
-def align(
-    name: str, title: str, files: tuple[Path, ...], streams: Sequence[Stream], notes: Sequence[str]
+def align(  # noqa: PLR0913
+    name: str,
+    title: str,
+    files: tuple[Path, ...],
+    streams: Sequence[Stream],
+    notes: Sequence[str],
+    *,
+    may_be_undated: bool = False,
 ) -> list[Aligned]:
     """Find the time spans in which enough receivers record a common band, in chronological order.
 
@@ -217,10 +228,16 @@ def align(
         files: all files of the scene.
         streams: the recordings of each receiver.
         notes: messages about the files, which are attached to the first span.
+        may_be_undated: whether unbroken recordings that all lack a start time are taken to start together.
 
     Raises:
         CaptureError: too few streams have a start time, or they never overlap in time and frequency.
     """
+    is_dated = not (may_be_undated and all(len(stream) == 1 and stream[0].start_ns is None for stream in streams))
+    if not is_dated:
+        streams = [[replace(capture, start_ns=0)] for (capture,) in streams]
+        notes = [*notes, Routine(f"{title}: the files have no start time, and are taken to start together")]
+    write_time = write_instant if is_dated else _write_offset
     timed, unclocked = _with_a_clock(streams)
     usable = [[_corrected(capture) for capture in stream if capture.start_ns is not None] for stream in timed]
     overlaps, apart = spans_of_all(usable), list[IgnoredReceiver]()
@@ -235,8 +252,8 @@ def align(
         *notes,
         *(LeftOut(f"{title}: {receiver.id} is left out: {receiver.reason}", "receivers") for receiver in ignored),
         *_untimed_notes([stream for stream in streams if _id(stream[0]) in present]),
-        *_rest_notes([stream for stream in usable if _id(stream[0]) in present], spans),
-        *_frequency_notes(title, [*overlaps, *spans[len(best) :]]),
+        *_rest_notes([stream for stream in usable if _id(stream[0]) in present], spans, write_time),
+        *_frequency_notes(title, [*overlaps, *spans[len(best) :]], write_time),
     ]
     steps_ns = start_steps_ns(
         {_id(stream[0]): list(map(start_of, stream)) for stream in usable if stream},
@@ -257,6 +274,7 @@ def align(
             ignored=(*ignored, *_absent(present, span)),
             index=index,
             is_further=index >= len(best),
+            is_dated=is_dated,
             start_steps_ns=steps_ns,
             notes=tuple(notes if index == numbered[0][0] else ()),
         )
@@ -410,19 +428,23 @@ def _untimed_notes(streams: Sequence[Stream]) -> Iterator[LeftOut]:
                 yield LeftOut(f"{which} is left out, because it has no start time (core:datetime in SigMF)", "captures")
 
 
-def _rest_notes(streams: Sequence[Stream], spans: Sequence[Span]) -> Iterator[LeftOut]:
+def _write_offset(time_ns: int, _title: str) -> str:
+    return f"{time_ns / NANOSECONDS:.6g} s"
+
+
+def _rest_notes(streams: Sequence[Stream], spans: Sequence[Span], write_time: _WriteTime) -> Iterator[LeftOut]:
     for rest in chain.from_iterable(rests_of(streams, spans)):
         title, duration_s = rest.capture.title, rest.duration_ns / NANOSECONDS
-        part = f"the {duration_s:.3g} s starting at {write_instant(rest.start_ns, title)}"
+        part = f"the {duration_s:.3g} s starting at {write_time(rest.start_ns, title)}"
         yield LeftOut(f"{title}: {part} are left out: too few receivers recorded that time and band", "unmatched parts")
 
 
-def _frequency_notes(title: str, overlaps: Sequence[Span]) -> Iterator[str]:
+def _frequency_notes(title: str, overlaps: Sequence[Span], write_time: _WriteTime) -> Iterator[str]:
     differing = [span for span in overlaps if len({stream.center_frequency for stream in span.streams}) > 1]
     for span in differing[:_LISTED]:
         band = common_band(span.streams)
         what = "ignored" if band is None else f"shifted to {band[0]:.12g} Hz"
-        when = write_instant(span.start_ns, title)
+        when = write_time(span.start_ns, title)
         yield (
             f"{title}: from {when} on, the streams are tuned to different frequencies, and are {what}: "
             f"{_frequencies(span)}"

@@ -323,7 +323,8 @@ def _aligned(
         *(note for captures in files for capture in captures for note in capture.notes),
     ]
     timelines = [_timeline(stream) for stream in streams.values()]
-    spans = align(name or firsts[0].files[0].stem, name or _title(files), (), timelines, notes)
+    stem, title = name or firsts[0].files[0].stem, name or _title(files)
+    spans = align(stem, title, (), timelines, notes, may_be_undated=not options.timing_matters)
     spans = [
         replace(span, files=tuple(file for stream in span.streams for file in stream.files), is_by_order=bool(why))
         for span in spans

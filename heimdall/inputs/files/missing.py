@@ -72,7 +72,7 @@ def _missing(files: Sequence[str | Path], options: ReadOptions, *, needs_sigma: 
                 receivers = options.receivers or first.receivers
                 if not receivers:
                     yield option.RECEIVERS
-                if first.start_ns is None and len(paths) > 1 and first.channels == 1:
+                if options.timing_matters and first.start_ns is None and len(paths) > 1 and first.channels == 1:
                     yield option.TIME
                 sigmas_ns = [options.time_sigma_ns, first.time_sigma_ns, *(each.time_sigma_ns for each in receivers)]
                 if needs_sigma and all(sigma_ns is None for sigma_ns in sigmas_ns):

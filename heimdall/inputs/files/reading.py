@@ -146,6 +146,8 @@ class ReadOptions:
         time_sigma_ns: the clock standard deviation to assume for receivers that do not specify one.
         in_order: whether the files are in the order of the table's rows. Names that contradict it are refused. Three
             files whose names match no receiver need it, because three receivers cannot reveal a wrong order.
+        timing_matters: whether the model may use times of arrival. If not, files that all lack a start time are taken
+            to start together.
     """
 
     sample_rate: float | None = None
@@ -164,6 +166,7 @@ class ReadOptions:
     band_hz: tuple[float, float] | None = None
     time_sigma_ns: float | None = None
     in_order: bool = False
+    timing_matters: bool = True
 
     def __post_init__(self) -> None:
         normalise_receivers_and_time(self)

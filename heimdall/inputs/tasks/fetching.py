@@ -1,18 +1,19 @@
 """Read the files of one task after another. From S3, the next few tasks are downloaded meanwhile."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.errors.jobs import ClaimMissing, ClaimUnavailable, JobError
-from heimdall.infra.s3.client import S3, S3Client
+from heimdall.infra.s3.blocking import BlockingS3Client
+from heimdall.infra.s3.client import S3
 from heimdall.infra.s3.failures import S3Error
 from heimdall.inputs.tasks.listing import Task
 
-_TASKS_AHEAD: Final = 16
-"""With seven files each and 30 ms per request, these downloads give 75 tasks per second."""
+_TASKS_AHEAD: Final = 8
+"""With 30 ms per request, these downloads give 260 tasks per second, which is about what one core can read."""
 _BYTES_AHEAD: Final = 128 << 20
 """Limit on the memory of those downloads. Large files use the line well without many requests at once."""
 _FAILURES_IN_A_ROW: Final = 10
@@ -22,7 +23,9 @@ Contents = dict[str, memoryview | JobError] | JobError
 """Each file of a task by its name, or why it is missing. Any other failure of the store fails the whole task."""
 
 
-def fetch_all(tasks: Sequence[Task], wanted: Callable[[Task], Sequence[str]], s3: S3Client) -> Iterator[Contents]:
+def fetch_all(
+    tasks: Sequence[Task], wanted: Callable[[Task], Sequence[str]], s3: BlockingS3Client
+) -> Iterator[Contents]:
     """Yield the contents of the tasks in their order.
 
     Args:
@@ -33,10 +36,10 @@ def fetch_all(tasks: Sequence[Task], wanted: Callable[[Task], Sequence[str]], s3
     """
 
     def fetch(task: Task) -> Contents:
-        try:
-            return {name: _content(task.url(name), s3) for name in wanted(task)}
-        except ClaimUnavailable as error:
-            return error.detach_traceback()
+        urls = {name: task.url(name) for name in wanted(task)}
+        if task.location.startswith(S3):
+            return _download(urls, s3)
+        return {name: _read(path) for name, path in urls.items()}
 
     if not any(task.location.startswith(S3) for task in tasks):
         yield from map(fetch, tasks)
@@ -51,12 +54,20 @@ def fetch_all(tasks: Sequence[Task], wanted: Callable[[Task], Sequence[str]], s3
             yield contents
 
 
-def _content(url: str, s3: S3Client) -> memoryview | JobError:
+def _read(path: str) -> memoryview | JobError:
     try:
-        return s3.get(url) if url.startswith(S3) else memoryview(Path(url).read_bytes())
+        return memoryview(Path(path).read_bytes())
     except OSError as error:
-        return ClaimMissing(f"{url}: {error.strerror}")
-    except S3Error as error:
-        if error.is_missing:
-            return ClaimMissing(f"{url} does not exist, or you lack the permission to read it ({error.code})")
-        raise ClaimUnavailable(f"{url}: the store failed: {error}") from None
+        return ClaimMissing(f"{path}: {error.strerror}")
+
+
+def _download(urls: Mapping[str, str], s3: BlockingS3Client) -> Contents:
+    contents: dict[str, memoryview | JobError] = {}
+    for (name, url), found in zip(urls.items(), s3.get_all(list(urls.values())), strict=True):
+        if not isinstance(found, S3Error):
+            contents[name] = found
+        elif found.is_missing:
+            contents[name] = ClaimMissing(f"{url} does not exist, or you lack the permission to read it ({found.code})")
+        else:
+            return ClaimUnavailable(f"{url}: the store failed: {found}")
+    return contents

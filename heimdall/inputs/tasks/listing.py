@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from heimdall.errors import CaptureError
-from heimdall.infra.s3.client import S3, S3Client, is_installed
+from heimdall.infra.s3.blocking import BlockingS3Client
+from heimdall.infra.s3.client import S3, is_installed
 from heimdall.infra.s3.failures import S3Error
 from heimdall.inputs.files.readers.raw_iq import BY_SUFFIX
 from heimdall.inputs.files.sigmf.metadata import META_SUFFIX
@@ -63,7 +64,7 @@ def suffix_of(file: str) -> str:
     return posixpath.splitext(file)[1].lower()
 
 
-def list_tasks(source: str, s3: S3Client, *, has_datatype: bool) -> Listing:
+def list_tasks(source: str, s3: BlockingS3Client, *, has_datatype: bool) -> Listing:
     """List a folder or an S3 prefix. The folders on a disk that hold SigMF are passed over.
 
     Args:
@@ -114,7 +115,7 @@ def _leads_up(entry: os.DirEntry[str], path: Path) -> bool:
     return entry.is_symlink() and any(Path(entry).samefile(above) for above in (path, *path.absolute().parents))
 
 
-def _in_s3(prefix: str, s3: S3Client) -> Iterator[_Folder]:
+def _in_s3(prefix: str, s3: BlockingS3Client) -> Iterator[_Folder]:
     """Yield the folders below a prefix. One comes again if the keys of a subfolder sort between its files."""
     if "@" in prefix.removeprefix(S3).partition("/")[0]:
         raise CaptureError("an s3:// address cannot hold a login: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")

@@ -11,7 +11,7 @@ from heimdall.errors import CaptureError, LocalizationError, option
 from heimdall.errors.jobs import JobError, TooLarge
 from heimdall.errors.message import Message, joined
 from heimdall.inference.model.requirements import RATE_TOLERANCE
-from heimdall.infra.s3.client import S3Client
+from heimdall.infra.s3.blocking import BlockingS3Client
 from heimdall.inputs.files.formats import with_options
 from heimdall.inputs.files.load import load_sources
 from heimdall.inputs.files.misread import refuse_misread
@@ -23,7 +23,8 @@ from heimdall.inputs.job.transmission import Transmission
 from heimdall.inputs.tasks.fetching import Contents, fetch_all
 from heimdall.inputs.tasks.joining import Joiner
 from heimdall.inputs.tasks.listing import Task, list_tasks
-from heimdall.inputs.tasks.matching import Names, Owners, match_files
+from heimdall.inputs.tasks.matching import match_files
+from heimdall.inputs.tasks.strays import Names, Owners
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.text import abridged, printable
@@ -67,7 +68,7 @@ class TaskFolders:
 
     def __init__(self, options: ReadOptions, report: InputReport) -> None:
         self._options, self._report = options, report
-        self._s3 = S3Client()
+        self._s3 = BlockingS3Client()
         self._found: dict[str, Task] = {}
 
     def add(self, source: str) -> bool:
@@ -88,7 +89,7 @@ class TaskFolders:
         if not tasks:
             return Tasks((), {}, self._options, self._s3)
         _check_options(tasks[0], self._options)
-        owners = dict(match_files({task.files for task in tasks}, self._options))
+        owners = dict(match_files(Counter(task.files for task in tasks), self._options))
         for task in tasks:
             for name, owner in zip(task.files, owners[task.files], strict=True):
                 if owner is None:
@@ -117,7 +118,7 @@ class Tasks:
     listed: Sequence[Task]
     owners: dict[Names, Owners]
     options: ReadOptions
-    s3: S3Client
+    s3: BlockingS3Client
 
     def __len__(self) -> int:
         return len(self.listed)

@@ -88,12 +88,14 @@ class TableRow:
         where: file and line, for messages.
         cells: the text of each field; empty cells are absent.
         units: the unit, such as `cm`, of each length field whose column is not in metres.
+        columns: every column's field, if it has one, and its cell.
     """
 
     where: str
     cells: Mapping[str, str]
     delimiter: str
     units: Mapping[str, str]
+    columns: Sequence[tuple[str | None, str]] = ()
 
     def require(self, fields: Iterable[str]) -> None:
         """Raise CaptureError if one of the fields is empty."""
@@ -187,12 +189,23 @@ class Header:
         if any(cells[width:]):
             count = max(index for index, cell in enumerate(cells, 1) if cell)
             raise CaptureError(f"{where}: the row has {count} cells for {width} columns, {self._why_too_wide(cells)}")
-        row = {field: cell for field, cell in zip(self.fields, cells, strict=False) if field and cell}
+        columns = list(zip(self.fields, cells, strict=False))
+        row = {field: cell for field, cell in columns if field and cell}
         if not row or written == self.written or cells == [_FENCE] or _holds_units(row, self.units, where):
             return None
         if all(map(_RULE.fullmatch, row.values())):
             return None
-        return TableRow(where, row, self.delimiter, self.units)
+        return TableRow(where, row, self.delimiter, self.units, columns)
+
+    def refuse_swallowed_rows(self, written: Sequence[str], line: int) -> None:
+        """Raise CaptureError if a stray quotation mark in the row that starts at `line` has taken in later rows."""
+        for inner in (each for cell in written for each in cell.splitlines()[1:]):
+            cells = inner.split(self.delimiter)
+            numbers = [cell for cell in cells if _NUMBER.fullmatch(cell.strip())]
+            if len(cells) >= len(self.fields) and len(numbers) > 1:
+                raise CaptureError(
+                    f"{self.where}: line {line}: a quotation mark takes the next rows into its cell: close or remove it"
+                )
 
     def _why_too_wide(self, cells: Sequence[str]) -> str:
         """Return the likely cause of a row with more cells than the header, and what to do about it."""
@@ -240,13 +253,16 @@ def read_table(text: str, where: str, columns: Mapping[str, str], needed: Sequen
         needed: fields that the header must have.
 
     Raises:
-        CaptureError: there is no such header, or a row has more cells than the header.
+        CaptureError: there is no such header, a row has more cells than the header, or a cell holds other rows.
     """
     lines = lines_of(text)
     header = Header.find(lines, where, columns, needed)
     reader = header.reader(lines)
+    line = header.line
     for written in parsed(reader, where):
-        if row := header.row(written, header.line + reader.line_num):
+        header.refuse_swallowed_rows(written, line + 1)
+        line = header.line + reader.line_num
+        if row := header.row(written, line):
             yield row
 
 

@@ -4,7 +4,7 @@ Results go to standard output, everything else to standard error.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -16,9 +16,10 @@ from rich.console import Console
 from heimdall.client.options import DEFAULT_TIMEOUT_S, JobOptions
 from heimdall.client.steps.complete import CompletedTransmission
 from heimdall.client.steps.cut import batches_of, count_windows, track_window_s, windows_of
-from heimdall.client.steps.locate import Backend, Here, locate_batch
+from heimdall.client.steps.locate import Backend, Here, locate_requests, prepare_batch
+from heimdall.client.steps.pipeline import Request
 from heimdall.client.steps.pool import with_pool
-from heimdall.client.steps.prepare import check_within, job_of, prepared
+from heimdall.client.steps.prepare import check_within, job_of
 from heimdall.client.steps.read import Recordings, Stamps, usable
 from heimdall.client.steps.review import Review
 from heimdall.client.steps.search import Monitor, Search
@@ -205,6 +206,9 @@ def locate(  # noqa: PLR0913 - a command's options
             raise typer.Exit(run.dataset(open_dataset(files or [], reading, labels, input_report)))
         if labels is not None:
             raise CaptureError("--labels applies only to a folder of task folders, not to files")
+        if not (watching.watch or backend.may_be_builtin):  # Its contract says whether the files need a start time.
+            (model,) = backend.load_all([(backend.model, backend.contract)])
+            run, reading = replace(run, model=model), replace(reading, timing_matters=model.contract.needs_arrivals)
         recordings = Recordings(files or [], reading, limit_bytes, job_id, part.each_capture, input_report)
         if watching.watch:
             raise typer.Exit(run.folders(recordings, watching, band))
@@ -230,7 +234,11 @@ def _check_for_dataset(sources: Sequence[str], part: PartOptions, band: BandOpti
 
 @dataclass(frozen=True, slots=True)
 class _Run:
-    """Runs `locate` for each kind of input. Each public method returns the exit code."""
+    """Runs `locate` for each kind of input. Each public method returns the exit code.
+
+    Attributes:
+        model: the model that `backend` names, if it is loaded already.
+    """
 
     backend: BackendOptions
     options: JobOptions
@@ -238,6 +246,7 @@ class _Run:
     part: PartOptions
     messages: Console
     input_report: InputReport
+    model: Here | None = None
 
     def files(self, recordings: Recordings) -> ExitCode:
         found = recordings.read()
@@ -246,11 +255,15 @@ class _Run:
             kept, counts = usable(found, partial(count_windows, window_s=window_s), self.input_report)
             cut = partial(windows_of, window_s=window_s, named=len(found) > 1, report=self.input_report)
             windows = (window for recording in kept for window in cut(recording))
-            return _exit_code(self._locate(batches_of(windows), sum(counts)), unusable=len(found) - len(kept))
-        found = [self._sendable(recording) for recording in found]  # All are checked before the first is sent.
+            report = self._locate(self._prepared(batches_of(windows)), sum(counts))
+            return _exit_code(report, unusable=len(found) - len(kept))
+        (requests,) = self._prepared([found])
+        found = [request.transmission for request in requests]
+        if not self.backend.is_local:
+            _check_sendable(found)
         if not any(isinstance(recording.job, Capture) for recording in found):
             job_of(found[0])  # Raises its error. Beside others, a recording outside the calibration fails alone.
-        report = self._locate([found], len(found))
+        report = self._locate([requests], len(found))
         single = all(isinstance(recording.job, Capture) and recording.job.num_channels == 1 for recording in found)
         if (
             len(found) > 1
@@ -272,9 +285,9 @@ class _Run:
                 return batches_of(dataset.transmissions(self.input_report, [backend.contract]))
             return batches_of(dataset.transmissions(self.input_report, limit_bytes=JOB_BYTES))
 
-        with self.backend.opened(self.options["timeout"]) as backend:
+        with self._opened() as backend:
             count = len(dataset.sigmf_files()) + len(dataset.tasks)
-            return self._locate_with(backend, batches(backend), count, is_table=True).exit_code
+            return self._locate_with(backend, self._prepared(batches(backend)), count, is_table=True).exit_code
 
     def folders(self, recordings: Recordings, watching: WatchOptions, band: BandOptions) -> ExitCode:
         """Locate new recordings in watched folders until Ctrl-C. Recordings without a fix do not fail the command."""
@@ -283,12 +296,12 @@ class _Run:
                 monitor = Monitor(self.options, band.min_snr_db, journal)
                 self._monitor(monitor, recordings.watch(journal, watching.wait))
             else:
-                self._locate(self._batches(recordings.watch(journal, watching.wait)), None)
+                self._locate(self._prepared(self._batches(recordings.watch(journal, watching.wait))), None)
         return ExitCode.DONE
 
     def stamps(self, stamps: Stamps, review: Review) -> ExitCode:
         try:
-            report = self._locate(stamps.batches(), stamps.count, review)
+            report = self._locate(self._prepared(stamps.batches(), review), stamps.count, review)
         finally:
             if len(stamps.sources) > 1 and self.options["session_id"] and not self.backend.is_local:
                 self.input_report.warn("one_session", _ONE_SESSION)
@@ -302,7 +315,7 @@ class _Run:
             found, lambda recording: Search(recording, self.options, band.min_snr_db), self.input_report
         )
         outcomes, lines = [], []
-        with self.backend.opened(self.options["timeout"]) as backend:
+        with self._opened() as backend:
             for recording, search in zip(kept, searches, strict=True):
                 prefix = f"{recording.name}: " if len(found) > 1 else ""
                 with progress_bar(self.messages, "searching", 1) as advance:
@@ -322,10 +335,13 @@ class _Run:
     def _window_s(self) -> float | None:
         return None if self.part.window_ms is None else self.part.window_ms / 1000
 
+    def _opened(self) -> AbstractContextManager[Backend]:
+        return nullcontext(self.model) if self.model else self.backend.opened(self.options["timeout"])
+
     def _monitor(self, monitor: Monitor, watched: Iterable[Transmission]) -> None:
         writing = replace(replace(self.output, tracks=True).writing(), is_live=True, is_monitor=True)
         with (
-            self.backend.opened(self.options["timeout"]) as backend,
+            self._opened() as backend,
             Report(writing, self.messages, verbose=self.output.verbose) as report,
         ):
             for recording in watched:
@@ -342,29 +358,23 @@ class _Run:
             except CaptureError as error:
                 self.input_report.skip("recordings", error)
 
-    def _sendable(self, recording: Transmission) -> Transmission:
-        recording = prepared(recording, self.input_report, ci16=self.part.ci16)
-        try:
-            if isinstance(recording.job, Capture) and not self.backend.is_local:
-                make_job(recording.job, user_id=None)
-        except CaptureError as error:
-            raise CaptureError(Message(f"{recording.name}: ", error)) from None
-        return recording
+    def _prepared(
+        self, batches: Iterable[Sequence[Transmission]], review: Review | None = None
+    ) -> Iterator[list[Request]]:
+        return (prepare_batch(batch, self.options, review, ci16=self.part.ci16) for batch in batches)
 
     def _report(self, count: int | None, *, is_table: bool = False) -> Report:
         writing = replace(self.output.writing(), is_live=count is None, is_table=is_table)
         return Report(writing, self.messages, verbose=self.output.verbose, count=count)
 
-    def _locate(
-        self, batches: Iterable[Sequence[Transmission]], count: int | None, review: Review | None = None
-    ) -> Report:
-        with self.backend.opened(self.options["timeout"]) as backend:
+    def _locate(self, batches: Iterable[Sequence[Request]], count: int | None, review: Review | None = None) -> Report:
+        with self._opened() as backend:
             return self._locate_with(backend, batches, count, review, is_table=review is not None)
 
     def _locate_with(
         self,
         backend: Backend,
-        batches: Iterable[Sequence[Transmission]],
+        batches: Iterable[Sequence[Request]],
         count: int | None,
         review: Review | None = None,
         *,
@@ -381,13 +391,23 @@ class _Run:
                 advance(before + share * size)
 
             for batch in batches:
-                ready = [prepared(job, self.input_report, ci16=True) for job in batch] if self.part.ci16 else batch
-                outcomes = locate_batch(backend, ready, self.options, partial(show_progress, done, len(batch)), review)
+                progress = partial(show_progress, done, len(batch))
+                outcomes = locate_requests(backend, batch, self.options, progress, review)
                 report.add(outcomes)
                 done += len(batch)
         if self.output.verbose and count == len(outcomes) == 1:
             print_influence(backend, outcomes[0], self.messages, is_text=self.output.form == "text")
         return report
+
+
+def _check_sendable(recordings: Sequence[Transmission]) -> None:
+    """Raise CaptureError if any recording cannot become a job's message, so that none is sent."""
+    for recording in recordings:
+        try:
+            if isinstance(recording.job, Capture):
+                make_job(recording.job, user_id=None)
+        except CaptureError as error:
+            raise CaptureError(Message(f"{recording.name}: ", error)) from None
 
 
 def _exit_code(report: Report, *, unusable: int) -> ExitCode:

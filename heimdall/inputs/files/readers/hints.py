@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +13,7 @@ from heimdall.inputs.files.reading import ReadOptions, given_start_ns
 from heimdall.inputs.files.sidecars import sibling
 from heimdall.inputs.text.documents import read_bytes
 from heimdall.inputs.text.instants import read_instant
+from heimdall.wire.sigmf import MAX_CHANNELS
 
 _UNIT: Final = {"": 1.0, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
 _NUMBER: Final = r"(?<![\d.])(\d{1,15}(?:\.\d{1,12})?|(?<=-)\d{1,4}_\d{1,3}(?=[kMG]))"
@@ -84,6 +86,7 @@ def hints_of(path: Path) -> Hints:
     return hints_in_name(path.name)
 
 
+@lru_cache(maxsize=MAX_CHANNELS)  # The task folders of a data set repeat one name for each receiver.
 def hints_in_name(name: str) -> Hints:
     """Parse the file names of gqrx, rtl_433, SDR#, HDSDR, SDRuno, SDR++, SDRangel, URH and KiwiSDR.
 

@@ -28,11 +28,18 @@ from heimdall_apps.cli.console.messages import stderr
 from worker.rollout.onnx_file import OnnxFile, read_onnx, structure_of
 from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.registry.client import Registry
+from worker.rollout.registry.roles import LATEST, STAGES
 from worker.rollout.version_files import NoWeights, check_weights, gather, hashing_once, model_digest, with_parameters
 
-_FORMS: Final = "models:/NAME@ALIAS or models:/NAME/VERSION, or, for a logged model, runs:/RUN/PATH or models:/m-ID"
+_FORMS: Final = (
+    "models:/NAME@ALIAS, models:/NAME/VERSION, models:/NAME/latest or models:/NAME/STAGE with a stage such as "
+    "Production, or, for a logged model, runs:/RUN/PATH or models:/m-ID"
+)
 _LOGGED: Final = re.compile(r"runs:/+\w+(/.*)?|models:/+m-[0-9a-f]+/?")
-_REFERENCE: Final = re.compile(r"models:/+(?P<name>[A-Za-z0-9_.-]{1,64})(?:@(?P<alias>[\w.-]+)|/(?P<version>[0-9]+))")
+_REFERENCE: Final = re.compile(
+    r"models:/+(?P<name>[A-Za-z0-9_.-]{1,64})"
+    rf"(?:@(?P<alias>[\w.-]+)|/(?P<version>[0-9]+)|/(?P<stage>(?i:{'|'.join((*STAGES, LATEST))})))"
+)
 Document = dict[str, Any]
 
 
@@ -74,7 +81,7 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     """Yield the local files of a model, downloading them to a temporary directory if they are in MLflow.
 
     Args:
-        source: a path, `builtin`, `models:/NAME@ALIAS`, `models:/NAME/VERSION`, `runs:/RUN/PATH` or `models:/m-ID`.
+        source: a path, `builtin`, or a URI in one of the `_FORMS`.
         contract: contract file to use instead of the model's own.
         weights: whether any external weights are needed.
 
@@ -167,7 +174,10 @@ def _registered(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Ca
         raise NoSuchModel(f"{source}: not a valid model URI; use {_FORMS}")
     registry = Registry(tracking_uri, named["name"])
     try:
-        record = registry.find(alias=named["alias"], version=named["version"])
+        if named["stage"]:
+            record = registry.find_staged(named["stage"])
+        else:
+            record = registry.find(alias=named["alias"], version=named["version"])
     except ModelRejected as error:
         raise NoSuchModel(f"{source}: {error}") from error
     lineage = _lineage(f"models:/{record.name}/{record.version}", record.training_run)

@@ -85,7 +85,8 @@ def _of_files(
             if all(_fits(job.dataset, contract) for job in jobs):
                 return jobs  # Unconverted, so that the samples are exactly those that the training code has read.
     names = [str(file) for file in files]
-    recordings = Recordings(names, reading, report=report, timing_matters=contract is None or contract.needs_arrivals)
+    reading = replace(reading, timing_matters=contract is None or contract.needs_arrivals)
+    recordings = Recordings(names, reading, report=report)
     with naming_all_missing(names, reading, needs_sigma=False):
         jobs = list(_converted(recordings))
         if contract is not None and not all(_has_rate(job.dataset, contract) for job in jobs):

@@ -49,9 +49,16 @@ def test_table_as_people_save_it_gives_the_same_labels(match, text, encoding):
         (f"{HEAD}007,45.25,7.5\n007,45.26,7.5\n", "line 3: the task 007 has another label in line 2"),
         (f"{HEAD}007,45.25,7.5\n7,45.26,7.5\n", "line 3: the task 007 has another label in line 2"),
         (f"{HEAD}007,45,25,7,5\n", "decimal commas"),
+        ("task,lat,lon,note\n007,45.25,7,5\n", "line 2: .*decimal commas"),
+        ("task,lat,lon,block,sigma_m\n007,45,2,7,5\n", "line 2: .*decimal commas"),
+        ("task,lat,lon,note\n007,45,2,7.5\n", "line 2: .*decimal commas"),
+        ('task,lat,lon,note\n007,45.25,7.5,"roof\nTür,40.5,-3.5,x\n', "line 2: a quotation mark"),
+        ('task,lat,lon,note\n007,45.25,7.5,"\nTür,40.5,-3.5,"\n', "line 2: a quotation mark"),
         (f"{HEAD}007,45.25,\n", "line 2: no longitude"),
         (f"{HEAD},45.25,7.5\n", "line 2: no task"),
-        (f"{HEAD}007,NaN,NaN\n", "line 2: latitude"),
+        (f"{HEAD}007,NaN,7.5\n", "line 2: no latitude"),
+        (f"{HEAD}007,NaN,NaN\n", "it contains no position"),
+        (f"{HEAD}007,unknown,unknown\n", "line 2: latitude"),
         (f"{HEAD}007,145.25,7.5\n", "line 2: .*latitude"),
         (f"{HEAD}2.02601E+13,45.25,7.5\n", "a spreadsheet has rounded"),
         (f"{HEAD}other/007,45.25,7.5\n", "none of its rows names a task. It has other/007, but the tasks are 007, Tür"),
@@ -67,6 +74,20 @@ def test_faulty_table_is_refused_with_its_cause(match, text, words):
     """The message names the line, if the fault is in one."""
     with pytest.raises(CaptureError, match=words):
         match(text)
+
+
+@pytest.mark.parametrize("missing", ["", "NA", "N/A", "#N/A", "<NA>", "NaN", "nan", "null", "NULL", "None"])
+def test_missing_value_is_an_empty_cell(match, missing):
+    """That holds for the optional columns too, but not for a task's name."""
+    text = f"task,lat,lon,block,sigma_m\nNA,45.25,7.5,{missing},{missing}\n008,{missing},{missing},roof,{missing}\n"
+    assert match(text, ["NA", "008"]) == ({"NA": LABELS["007"]}, [])
+
+
+def test_whole_degrees_and_notes_of_several_lines_are_read(match):
+    """They resemble a decimal comma and a stray quotation mark."""
+    note = '"roof\nVia Po 1, Turin, Piedmont, Italy, Europe"'
+    labels, _ = match(f"task,lat,lon,block,note\n007,45,7.5,3,{note}\nTür,40,3,a,\n")
+    assert [label.truth.coordinates for label in labels.values()] == [(7.5, 45), (3, 40)]
 
 
 def test_loose_name_must_fit_only_one_task(match):

@@ -1,6 +1,7 @@
 """Tests for evaluation metrics: distances, scores, confidence intervals and pass/fail conditions."""
 
 import math
+import tracemalloc
 
 import numpy as np
 import pytest
@@ -12,7 +13,7 @@ from scipy import stats
 from heimdall.errors import CaptureError
 from heimdall.evaluation.gate import parse_gate
 from heimdall.evaluation.geodesic import offset_m
-from heimdall.evaluation.intervals import bootstrap, resampled_blocks, wilson
+from heimdall.evaluation.intervals import Resamples, bootstrap, wilson
 from heimdall.evaluation.report import METRICS
 from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
 from heimdall.numerics.geo.wgs84 import wgs84_to_enu
@@ -109,8 +110,8 @@ def test_block_bootstrap_widens_the_interval_for_correlated_scenes() -> None:
     def mean(rows: np.ndarray) -> float:
         return float(values[rows].mean())
 
-    of_blocks = bootstrap(mean, resampled_blocks(values.tolist()))
-    of_scenes = bootstrap(mean, resampled_blocks(range(900)))
+    of_blocks = bootstrap(mean, Resamples(values.tolist()))
+    of_scenes = bootstrap(mean, Resamples(range(900)))
     assert of_blocks[1] - of_blocks[0] > 5 * (of_scenes[1] - of_scenes[0])
     assert of_blocks[0] < 4.0 < of_blocks[1]
 
@@ -118,10 +119,24 @@ def test_block_bootstrap_widens_the_interval_for_correlated_scenes() -> None:
 def test_bootstrap_resamples_whole_blocks() -> None:
     """The scenes of a block are always drawn together."""
     blocks = ["a", "b", "a", "c", "b", "a"]
-    for rows in resampled_blocks(blocks):
+    for rows in Resamples(blocks):
         counts = np.bincount(rows, minlength=6)
         assert counts[0] == counts[2] == counts[5]
         assert counts[1] == counts[4]
+        assert counts[0] + counts[1] + counts[3] == 3
+
+
+def test_bootstrap_holds_one_sample_at_a_time() -> None:
+    """All samples of 5,000 scenes would take 40 MB."""
+    values = np.arange(5000.0)
+    tracemalloc.start()
+    try:
+        low, high = bootstrap(lambda rows: float(values[rows].mean()), Resamples(range(values.size)))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert high - low == pytest.approx(2 * 1.96 * values.std() / np.sqrt(values.size), rel=0.1)
+    assert peak_bytes < 4e6
 
 
 @pytest.mark.parametrize(

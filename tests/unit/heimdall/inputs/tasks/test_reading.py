@@ -57,6 +57,7 @@ def test_each_folder_is_one_capture_without_a_start_time(sessions):
         (lambda file: file.write_bytes(b""), "has no samples"),
         (lambda file: file.write_bytes(file.read_bytes()[:-8]), "but its header says"),
         (lambda file: np.save(file, np.load(file)[:600]), "has only 600 samples"),
+        (lambda file: file.write_bytes(bytes(128) + file.read_bytes()[128:]), "lacks the header"),
     ],
 )
 def test_unusable_file_costs_only_its_receiver(sessions, damage, reason):
@@ -85,6 +86,8 @@ def test_short_files_stay_if_too_few_would_remain(sessions):
         (lambda task: [file.write_bytes(b"") for file in task.glob("*.npy")], "has no samples"),
         (lambda task: shutil.copy(task / "websdr_1.npy", task / "websdr_1 (copy).npy"), "both belong to 1"),
         (lambda task: (task / "websdr_4.npy").rename(task / "websdr_0.npy"), "check how its files are numbered"),
+        (lambda task: (task / "websdr_4.npy").rename(task / "websdr_4_old.npy"), "4_old.npy matches no receiver"),
+        (lambda task: (task / "websdr_4.npy").rename(task / "noise_4.npy"), "noise_4.npy matches no receiver"),
         (
             lambda task: [
                 (task / f"websdr_{n}.npy").rename(task / f"websdr_{n}_20260301T10150{n}Z.npy") for n in (1, 2)
@@ -101,6 +104,22 @@ def test_faulty_task_holds_its_error_and_stops_no_other(sessions, damage, words)
     assert sound.job.length == SAMPLES
 
 
+def test_receiver_whose_name_always_adds_a_word_keeps_its_files(sessions):
+    """No task has a plainer name for it, so this is no stray."""
+    for task in sessions.iterdir():
+        (task / "websdr_4.npy").rename(task / "websdr_4_roof.npy")
+    assert [task.job.num_channels for task in read()] == [4, 4]
+
+
+@pytest.mark.parametrize("name", ["noise_cal_4", "backup_4", "websdr_4_old"])
+def test_stray_file_stands_for_no_receiver_in_a_single_task(sessions, name):
+    """No other task shows whether that is the receiver's own name, so the user must say so."""
+    shutil.rmtree(sessions / "b")
+    (sessions / "a/websdr_4.npy").rename(sessions / f"a/{name}.npy")
+    with pytest.raises(CaptureError, match=f"files {name} match no receiver.*as its `id` or `name`"):
+        read()
+
+
 def test_files_that_count_from_zero_are_not_matched_with_a_table_that_counts_from_one(sessions):
     """Three of the four would match by name, each with its neighbour's position."""
     for task in sessions.iterdir():
@@ -108,6 +127,13 @@ def test_files_that_count_from_zero_are_not_matched_with_a_table_that_counts_fro
     (sessions / "a/websdr_0.npy").unlink()
     with pytest.raises(CaptureError, match="websdr_0 match no receiver, and the receivers 4 have no file"):
         read()
+
+
+def test_receiver_of_another_make_keeps_its_files(sessions):
+    """They have another name in every task."""
+    for task in sessions.iterdir():
+        (task / "websdr_4.npy").rename(task / "kiwi_4.npy")
+    assert list(map(ids, read())) == [["1", "2", "3", "4"]] * 2
 
 
 def test_other_arrays_are_left_out_if_every_receiver_has_files(sessions):
@@ -132,6 +158,50 @@ def test_order_must_be_stated_and_survives_a_missing_file(sessions):
     np.save(sessions / "b/spectrum.npy", np.zeros(8))
     with pytest.raises(CaptureError, match="4 receivers, but the tasks have 5 names of files: spectrum"):
         read(in_order=True)
+
+
+def write_numbered(*stems):
+    """Write the task `lone` with these files, and a table whose names match none of them."""
+    Path("sites.csv").write_text(NAMED)
+    Path("lone").mkdir()
+    for stem, row in zip(stems, samples_of(0), strict=False):
+        np.save(f"lone/{stem}.npy", row)
+
+
+@pytest.mark.parametrize(
+    ("numbers", "missing"),
+    [((1, 2, 4), "south"), ((0, 1, 2), "west"), ((2, 3, 4), "north"), ((0, 2, 3), "east"), ((8, 10, 11), "east")],
+)
+def test_numbers_tell_whose_file_a_single_task_lacks(sessions, numbers, missing):
+    """The order must still be stated. The other receivers keep their own samples."""
+    write_numbered(*(f"sdr2_{number}" for number in numbers))
+    with pytest.raises(CaptureError, match="in_order"):
+        read("lone")
+    (task,) = read("lone", in_order=True)
+    assert ids(task) == [name for name in ("north", "east", "south", "west") if name != missing]
+    assert [(each.id, each.reason) for each in task.ignored] == [
+        (missing, f"lone has no file of the receiver {missing}")
+    ]
+    np.testing.assert_array_equal(task.job.array(), samples_of(0)[:3])
+
+
+@pytest.mark.parametrize(
+    "stems",
+    [
+        ("sdr_1", "sdr_2", "sdr_3"),
+        ("sdr_0", "sdr_2", "sdr_4"),
+        ("sdr_7", "sdr_8", "sdr_9"),
+        ("sdr_1", "sdr_01", "sdr_4"),
+        ("a_1", "b_2", "c_4"),
+        ("sdr_1", "sdr_4", "spectrum"),
+        ("x", "y", "z"),
+    ],
+)
+def test_missing_file_is_not_guessed_if_the_names_do_not_tell(sessions, stems):
+    """A wrong guess would give samples to the wrong receivers."""
+    write_numbered(*stems)
+    with pytest.raises(CaptureError, match="Their numbers do not tell whose file is missing"):
+        read("lone", in_order=True)
 
 
 def test_raw_files_and_the_options_for_reading_apply(sessions):

@@ -68,6 +68,25 @@ def test_plain_version_inherits_its_contract_and_the_registry_stays_unchanged(te
 
 
 @pytest.mark.slow
+def test_stage_names_its_newest_version_as_in_mlflow(team, locate, tmp_path):
+    """Its case does not matter, and an alias does not stand in for it."""
+    for number in (2, 3, 4):
+        team.registry.register(write_model(tmp_path / "later.onnx", latitude=45 + number / 10), alias=None)
+    for version in "23":
+        team.stage(version, "Staging")
+    first = latitude(locate("models:/net/1"))
+    for stage, north_deg in (("staging", 0.3), ("latest", 0.4)):
+        assert latitude(locate(f"models:/net/{stage}")) - first == pytest.approx(north_deg, abs=1e-5)
+    for address, hint in (
+        ("net/Production", "no version is in that stage. If you use aliases, write models:/net@production"),
+        ("net/Prod", "a stage such as Production"),
+        ("typo/Production", "name=typo not found"),
+    ):
+        refused = locate(f"models:/{address}")
+        assert (refused.exit_code, hint in refused.stderr) == (2, True), refused.output
+
+
+@pytest.mark.slow
 def test_version_that_workers_would_refuse_runs_only_with_a_named_contract(team, locate, tmp_path):
     """The refusal names a contract of its own first, and then the way around the tests. Each of them works."""
     team.log(retrained(FAR))

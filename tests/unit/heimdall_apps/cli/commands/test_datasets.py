@@ -9,9 +9,11 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
+from heimdall.client.steps import prepare
+from heimdall.inference.builtin import BUILTIN
 from heimdall_apps.cli.main import app
 from tests.support.models import LATITUDE, SAMPLE_RATE, contract, expected_position, metadata, tone, write_model
-from tests.support.task_folders import DESCRIBED, RECEIVERS, samples_of, write_sessions, write_task
+from tests.support.task_folders import DESCRIBED, RECEIVERS, SAMPLES, samples_of, write_sessions, write_task
 
 NAMES = ["001", "002", "003", "=004\x1b[2J"]
 NORTH_DEG, NORTH_M = 0.001, 111.1
@@ -51,6 +53,41 @@ def test_locate_gives_a_row_for_each_task(sessions):
     assert "malformed_iq" in rows[1]["error"]
     for seed in (0, 2, 3):
         assert float(rows[seed]["latitude"]) == pytest.approx(position_of(seed)[0], abs=1e-5)
+
+
+def test_loose_files_need_no_start_time_for_a_model_without_times_of_arrival(sessions):
+    """They give the fix of their task folder, and no date is invented."""
+    ran = heimdall("locate", *sessions.glob("001/*.npy"), *DESCRIBED, "--model", "net.onnx", "--json")
+    fix = json.loads(ran.stdout)
+    assert (ran.exit_code, fix["capture_time"], len(fix["receivers_used"])) == (0, None, RECEIVERS)
+    assert (fix["position"]["latitude"], fix["position"]["longitude"]) == pytest.approx(position_of(0), abs=1e-5)
+
+
+def test_recording_is_prepared_once(sessions, monkeypatch):
+    """Neither the check before the first job nor `--ci16` repeats the clock calibration."""
+    seen, calibrated = [], prepare.calibrated_channels
+    monkeypatch.setattr(prepare, "calibrated_channels", lambda *given: seen.append(given) or calibrated(*given))
+    ran = heimdall("locate", *sessions.glob("001/*.npy"), *DESCRIBED, "--model", "net.onnx", "--ci16")
+    assert (ran.exit_code, len(seen)) == (0, 1)
+
+
+def test_notes_on_loose_files_without_a_start_time_count_from_their_start(sessions):
+    """Neither a part that is left out nor a missing option mentions a date."""
+    np.save(sessions / "001/websdr_1.npy", np.tile(samples_of(0)[0], 2))
+    files = sorted(sessions.glob("001/*.npy"))
+    ran = heimdall("locate", *files, *DESCRIBED, "--model", "net.onnx")
+    assert ran.exit_code == 0
+    assert f"starting at {SAMPLES / SAMPLE_RATE:.6g} s are left out" in ran.stderr
+    ran = heimdall("locate", *files, "--model", "net.onnx")
+    assert (ran.exit_code, "--receivers" in ran.stderr, "--time" in ran.stderr) == (2, True, False)
+
+
+@pytest.mark.parametrize("model", ["builtin", BUILTIN])
+def test_loose_files_still_need_a_start_time_for_times_of_arrival(sessions, model):
+    """Files that began at different times would give a wrong fix."""
+    ran = heimdall("locate", *sessions.glob("001/*.npy"), *DESCRIBED, "--time-sigma", "100ns", "--model", model)
+    assert ran.exit_code == 2
+    assert "its start time is unknown (give it with --time" in ran.stderr
 
 
 def test_folder_whose_name_is_not_utf8_appears_in_reasons_and_errors(sessions):

@@ -14,7 +14,6 @@ from heimdall_apps.stack.up_state import URI_VARIABLES
 from worker.operate.health import OBSTACLES
 from worker.rollout.plan import plan_rollout
 from worker.rollout.registry.client import Registry
-from worker.rollout.registry.mlflow_library import sqlite_file
 
 _POLL_S: Final = 0.25
 _HASH_DIGITS: Final = 12
@@ -30,9 +29,13 @@ class ForeignRegistry:
 
     @classmethod
     def at(cls, tracking_uri: str, name: str) -> Self:
-        """Name a registered model. A relative SQLite path is made absolute, for commands in other folders."""
-        file = sqlite_file(tracking_uri) if "?" not in tracking_uri else None
-        return cls(tracking_uri if file is None else f"sqlite:///{file}", name)
+        """Name a registered model. A relative SQLite path is made absolute, for commands in other folders.
+
+        Raises:
+            CaptureError: the URI is not valid.
+        """
+        file = Registry(tracking_uri, name).sqlite_file
+        return cls(tracking_uri if file is None or "?" in tracking_uri else f"sqlite:///{file}", name)
 
     @property
     def variables(self) -> dict[str, str]:

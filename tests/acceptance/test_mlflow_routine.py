@@ -15,26 +15,27 @@ from tests.support.mlflow_server import mlflow_server
 from tests.support.models import metadata, tone
 from tests.support.pages import Block, Terminal, blocks
 from tests.support.station import Station, station
-from tests.support.upstream import UPSTREAM
+from tests.support.upstream import localization_net_of_preset
 from worker.rollout.plan import SPLIT_TAG, WEIGHT_TAG
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
-ROUTINE, FIRST = blocks("docs/rollout.md")
+[ROUTINE] = blocks("docs/rollout.md")
+FIRST = """
+heimdall model init models:/heimdall/1 --preset localization_net -o draft.json
+heimdall model golden models:/heimdall/1 recordings --contract draft.json -o contract.json
+heimdall model register models:/heimdall/1 --contract contract.json --inherit-contract --alias production
+"""
 LOG_ONLY = ROUTINE._replace(text=ROUTINE.text.partition("# Somebody promotes")[0])
 RECORDING = "recordings/0.sigmf-meta"
 
 
 def train(folder: Path, change: float) -> None:
     """Write a network without a contract, whose largest weights are scaled by 1 + `change`."""
-    model = UPSTREAM["localization_net"]().graph
+    model = localization_net_of_preset()
     largest = max(model.graph.initializer, key=lambda tensor: np.prod(tensor.dims))
     weights = numpy_helper.to_array(largest)
     largest.CopyFrom(numpy_helper.from_array((weights * (1 + change)).astype(weights.dtype), largest.name))
-    for node in model.graph.node:  # Its sigmas are in degrees, but the preset expects metres.
-        node.output[:] = ["sigmas_deg" if name == "uncertainties" else name for name in node.output]
-    model.graph.initializer.append(numpy_helper.from_array(np.float32(111_000), "metres_per_degree"))
-    model.graph.node.append(onnx.helper.make_node("Mul", ["sigmas_deg", "metres_per_degree"], ["uncertainties"]))
     onnx.save(model, folder / "retrained.onnx")
 
 

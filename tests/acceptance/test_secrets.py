@@ -19,6 +19,7 @@ from heimdall_apps.stack.service import ServiceProcess
 from tests.support.bad_jobs import BAD_JOBS
 from tests.support.metrics import get
 from tests.support.models import tone
+from tests.support.processes import of_each
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Publisher, Station, command, publisher
 from tests.support.waiting import until, wait_until
@@ -116,7 +117,8 @@ def pages(worker: ServiceProcess) -> str:
 def command_lines(worker: ServiceProcess) -> list[str]:
     """Read the command lines of the worker and its children."""
     process = psutil.Process(worker.pid)
-    return [" ".join(member.cmdline()) for member in (process, *process.children(recursive=True))]
+    commands = of_each([process, *process.children(recursive=True)], psutil.Process.cmdline)
+    return [" ".join(words) for words in commands.values()]
 
 
 @pytest.mark.slow

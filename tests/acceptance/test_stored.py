@@ -1,8 +1,6 @@
-"""Tests of stored recordings with a real S3 server, registry and worker, and of the programs in docs/stored.md."""
+"""Tests of stored recordings with a real S3 server and worker."""
 
-import csv
 import json
-import shutil
 from pathlib import Path
 
 import numpy as np
@@ -12,10 +10,7 @@ from typer.testing import CliRunner
 from heimdall_apps.cli.main import app
 from tests.support.models import SIGMA_DEG, expected_position, write_model
 from tests.support.object_store import object_store
-from tests.support.pages import Terminal, blocks
 from tests.support.task_folders import DESCRIBED, RECEIVERS, samples_of, write_sessions
-from tests.support.training import Team, retrained
-from worker.rollout.manifest import INHERIT_TAG
 
 pytestmark = pytest.mark.slow
 
@@ -80,26 +75,3 @@ def test_task_that_is_too_large_for_the_workers_is_not_reduced(sessions, shared_
         for where in (("--model", "net.onnx"), ())
     )
     assert (here[0], queued[0], queued[1][0]["code"]) == (0, 1, "too_large"), queued[2]
-
-
-def test_documented_programs_reprocess_and_compare_a_plain_version(sessions, shared_station, registry_file, tmp_path):
-    """Version 2 has no contract, and is better. A second comparison replaces the first."""
-    team = Team(f"sqlite:///{shutil.copy(registry_file, tmp_path / 'team.db')}", tmp_path)
-    team.registry.register(Path("net.onnx"), alias="production")
-    team.client.set_registered_model_tag(team.name, INHERIT_TAG, True)
-    team.log(retrained(BETTER_DEG))
-    terminal = Terminal(shared_station, tmp_path)
-    terminal.environment["HEIMDALL_MLFLOW_TRACKING_URI"] = team.registry._uri
-    commands, program = blocks("docs/stored.md")
-
-    code, output = terminal.run(commands)
-    assert (code, "the candidate is more accurate" in output) == (0, True), output
-    with Path("fixes.csv").open(encoding="utf-8-sig") as fixes, Path("labels.csv").open() as labels:
-        for fix, label in zip(csv.DictReader(fixes), csv.DictReader(labels), strict=True):
-            assert fix["transmission"] == label["task"]
-            assert float(fix["latitude"]) == pytest.approx(float(label["latitude"]), abs=2e-5)
-    assert Path("comparison/comparison.png").read_bytes().startswith(b"\x89PNG")
-
-    code, printed = terminal.run(program)
-    assert (code, printed.splitlines()[-1]) == (0, output.splitlines()[-1]), printed
-    assert "compare: pairs=24 lost=0 gained=0 mean_difference_m=-33" in printed

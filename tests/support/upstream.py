@@ -284,6 +284,16 @@ def _document(**parts: Any) -> dict[str, Any]:
     return common | parts
 
 
+def localization_net_of_preset() -> onnx.ModelProto:
+    """Return the test version of LocalizationNet with its sigmas in metres, as the preset expects them."""
+    model = localization_net().graph
+    for node in model.graph.node:
+        node.output[:] = ["sigmas_deg" if name == "uncertainties" else name for name in node.output]
+    model.graph.initializer.append(onnx.numpy_helper.from_array(np.float32(111_000), "metres_per_degree"))
+    model.graph.node.append(onnx.helper.make_node("Mul", ["sigmas_deg", "metres_per_degree"], ["uncertainties"]))
+    return model
+
+
 UPSTREAM = {
     "localization_net": localization_net,
     "triangulation_model": triangulation_model,

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote
 
+from worker.rollout.registry.roles import STAGE_VARIABLE
+
 PROVIDERS: Final = "ONNXRUNTIME_PROVIDERS"
 DIRECT: Final = {
     "RABBITMQ_URL": "amqp_url",
@@ -26,7 +28,6 @@ COMPOSED: Final = {
 
 They are ignored unless the host variable is set.
 """
-STAGE: Final = "MLFLOW_MODEL_STAGE"
 _SCHEMES: Final = {"amqp_url": "amqp", "redis_url": "redis"}
 _DEFAULT_PATH: Final = {"amqp_url": "", "redis_url": "0"}
 _KUBERNETES: Final = "tcp://"
@@ -42,7 +43,7 @@ def specified(environment: Mapping[str, str]) -> dict[str, str]:
     Raises:
         ValueError: a stage that is not served, or an invalid port; the message names the variable.
     """
-    _check_stage(environment.get(STAGE))
+    _check_stage(environment.get(STAGE_VARIABLE))
     values = {setting: environment[name] for name, setting in DIRECT.items() if environment.get(name)}
     if "providers" in values:
         values["providers"] = ",".join(provider_names(values["providers"]))
@@ -78,8 +79,8 @@ def variables_of(setting: str, environment: Mapping[str, str]) -> str:
 def _check_stage(stage: str | None) -> None:
     if stage and stage.lower() != "production":
         raise ValueError(
-            f"{STAGE} {stage!r} is not supported: a worker serves the version with the alias `production`, or else "
-            "the one in the stage Production. To try another version, use `heimdall ctl canary` or `heimdall ctl "
+            f"{STAGE_VARIABLE} {stage!r} is not supported: a worker serves the version with the alias `production`, or "
+            "else the one in the stage Production. To try another version, use `heimdall ctl canary` or `heimdall ctl "
             "shadow`"
         )
 

@@ -22,8 +22,9 @@ from heimdall.infra.s3 import client as s3
 from heimdall.wire.validation import faults
 from worker.config.aliases import overriding, specified, variables_of
 from worker.config.provider_options import parse_provider_options
-from worker.config.urls import check_amqp_url, check_redis_url, check_registry_uri
+from worker.config.urls import check_amqp_url, check_redis_url
 from worker.jobs.claim_stores import USER, source_prefix
+from worker.rollout.registry.uri import check_registry_uri
 
 ENV_PREFIX = "HEIMDALL_"
 _MIB = 1024 * 1024
@@ -171,7 +172,7 @@ class Settings(BaseSettings):
     )
     eager: bool = Field(
         True,
-        description="Start a batch as soon as the worker is free, without a batching window. Defaults to false if "
+        description="Start a lone job at once, without a batching window. Defaults to false if "
         "HEIMDALL_MAX_WAIT_MS is set.",
     )
     max_body_bytes: int = Field(4 * _MIB, ge=1024, description="Maximum size of a job's body, in bytes.")

@@ -42,6 +42,11 @@ FAILED_TAG: Final = "heimdall.failed"
 """Tag that marks a version as rolled back. Its value is the reason."""
 ROLLBACK_TAG: Final = "heimdall.rollback.v1"
 """Tag that holds a failed version's full `Rollback` record as JSON, including the time."""
+LAST_FAILURE_TAG: Final = "heimdall.last_failure.v1"
+"""Tag that says why a version had failed when it was given another trial. It ends when the version is promoted.
+
+Workers do not run a version with `FAILED_TAG`, so that mark cannot remain during the trial.
+"""
 SOURCE_TAG: Final = "heimdall.source"
 """Tag that holds the URI of the MLflow model from which a version was registered."""
 TRAINING_RUN_TAG: Final = "heimdall.training_run"

@@ -270,7 +270,8 @@ class Swapper:
         await self._mark_failures()
         view = await asyncio.to_thread(self._source.registry.view)
         self._on_changed(view.paused)
-        self._rolled_back = {rollback.version: rollback for rollback in rollbacks_in(view)}
+        # A pending rollback stays until the next reading, even if its notice expires before that.
+        self._rolled_back = self.failures.pending | {rollback.version: rollback for rollback in rollbacks_in(view)}
         self._named = planned_parts(view) or dict(view.aliases)
         self._view = self.failures.marked(view)
         self._previous = version_before(self._view)

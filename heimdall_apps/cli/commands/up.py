@@ -20,7 +20,7 @@ import typer
 from heimdall.client.local import Locator
 from heimdall.errors import HeimdallError
 from heimdall.inference.builtin import BUILTIN
-from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, check_name, check_tracking_uri
+from heimdall_apps.cli.commands.ctl.options import DEFAULT_NAME, check_name
 from heimdall_apps.cli.console.exits import ExitCode, command_app, error_exit
 from heimdall_apps.cli.console.messages import stderr
 from heimdall_apps.cli.options.parameters import option
@@ -67,7 +67,6 @@ TrackingUri = Annotated[
     option(
         "--tracking-uri URI",
         "Serve from your own MLflow, instead of a private registry. Nothing is registered or promoted there.",
-        callback=check_tracking_uri,
     ),
 ]
 Name = Annotated[
@@ -145,8 +144,8 @@ def _foreign_registry(tracking_uri: str | None, name: str | None, model: str | N
         reason = "--model would change the roll-out in your MLflow: omit it, and use `heimdall model register`"
         raise error_exit("up", reason, ExitCode.USAGE)
     name = name or next(filter(None, map(os.environ.get, up_state.NAME_VARIABLES)), DEFAULT_NAME)
-    registry = ForeignRegistry.at(tracking_uri, name)
     try:
+        registry = ForeignRegistry.at(tracking_uri, name)
         registry.state()
     except HeimdallError as error:
         raise error_exit(

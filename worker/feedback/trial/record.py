@@ -21,7 +21,7 @@ from pydantic import BaseModel
 from heimdall.wire.control import ComparisonFigures, TrialFigures
 from worker.feedback.trial.comparison import Blunders, Comparison, Pair
 from worker.feedback.trial.tally import Tally
-from worker.rollout.contradiction import CONTRADICTED_PLACES, Contradictions, Difference, count_places
+from worker.rollout.contradiction import CONTRADICTED_PLACES, PLACE_SIGMAS, Contradictions, Difference, count_places
 
 KEPT_SAMPLES: Final = 400
 """Number of items that are kept with a ground truth, and again without one. They give a rate of 2 % to within 0.7."""
@@ -220,6 +220,7 @@ class Trial:
             implied_coverage95=_share(agreement.implied_coverage95, agreement.compared),
             beacon_fixes=tally.candidate.fixes,
             beacon_places=self._beacon_places(),
+            place_radius_m=_median(PLACE_SIGMAS * each.sigma_m for each in _differences(self.kept)),
             beacons=tally.candidate.figures(),
             production_beacons=tally.production.figures(),
             timed_samples=sum(timing.samples for timing in timings),

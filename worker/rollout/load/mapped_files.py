@@ -6,9 +6,14 @@ ONNX Runtime maps files of weights, so such a write changes the running model. D
 import os
 import weakref
 from collections.abc import Iterable
+from contextlib import ExitStack
+from io import FileIO
 from pathlib import Path
+from threading import Lock
 
 import structlog
+
+from worker.rollout.load.packing import quick_digest
 
 log = structlog.get_logger(__name__)
 
@@ -16,21 +21,23 @@ log = structlog.get_logger(__name__)
 class MappedFiles:
     """Watches files through descriptors of its own. Create it before the files are verified.
 
+    Attributes:
+        digests: the `quick_digest` of each file, by its name.
+
     Raises:
-        OSError: a file cannot be opened.
+        OSError: a file cannot be read.
     """
 
     def __init__(self, version: str, files: Iterable[Path]) -> None:
         self._version = version
-        self._watched: dict[int, tuple[Path, tuple[int, int]]] = {}
-        weakref.finalize(self, _close, self._watched)
-        for file in files:
-            descriptor = os.open(file, os.O_RDONLY)
-            self._watched[descriptor] = file, _state(descriptor)
+        opened = ExitStack()
+        weakref.finalize(self, opened.close)
+        self._watched = {file: _Watched(opened.enter_context(file.open("rb", buffering=0))) for file in files}
+        self.digests = {file.name: watched.digest for file, watched in self._watched.items()}
 
     def changed(self) -> Path | None:
         """Return a file that has been written to, or None."""
-        return next((file for descriptor, (file, state) in self._watched.items() if _state(descriptor) != state), None)
+        return next((file for file, watched in self._watched.items() if watched.has_changed()), None)
 
     def exit_if_changed(self) -> None:
         """End the process if a file has been written to. Call it after each run, before the outputs are used.
@@ -43,11 +50,23 @@ class MappedFiles:
             os._exit(1)
 
 
-def _state(descriptor: int) -> tuple[int, int]:
-    status = os.fstat(descriptor)
-    return status.st_size, status.st_mtime_ns
+class _Watched:
+    """An open file, and what it was like at first."""
 
+    def __init__(self, content: FileIO) -> None:
+        self._content, self._reading = content, Lock()
+        self._status = os.fstat(content.fileno())
+        self.digest = quick_digest(content)
 
-def _close(descriptors: Iterable[int]) -> None:
-    for descriptor in descriptors:
-        os.close(descriptor)
+    def has_changed(self) -> bool:
+        with self._reading:
+            status = os.fstat(self._content.fileno())
+            if (status.st_size, status.st_mtime_ns) != (self._status.st_size, self._status.st_mtime_ns):
+                return True
+            # A writer can set the modification time back, but not this one. It also moves with `chmod` or a new link.
+            if status.st_ctime_ns != self._status.st_ctime_ns:
+                self._content.seek(0)
+                if quick_digest(self._content) != self.digest:
+                    return True
+                self._status = status
+            return False

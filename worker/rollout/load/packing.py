@@ -8,6 +8,7 @@ processor and runtime that have made them.
 import hashlib
 import shutil
 from dataclasses import replace
+from io import FileIO
 from pathlib import Path
 from typing import Final
 
@@ -63,10 +64,14 @@ def packed_files(directory: Path) -> list[Path]:
 
 
 def packed_digests(directory: Path) -> dict[str, str]:
-    """Return the digest of each packed file. BLAKE3 is four times as fast as SHA-256, and no registry sees these."""
+    """Return the `quick_digest` of each packed file, by its name."""
     digests = {}
     for file in packed_files(directory):
-        with file.open("rb") as content:
-            digest = hashlib.file_digest(content, blake3)  # type: ignore[type-var]  # Its `update` returns the hasher.
-            digests[file.name] = digest.hexdigest()
+        with file.open("rb", buffering=0) as content:
+            digests[file.name] = quick_digest(content)
     return digests
+
+
+def quick_digest(content: FileIO) -> str:
+    """Return the BLAKE3 of the rest of a file. It is four times as fast as SHA-256, and no registry sees it."""
+    return hashlib.file_digest(content, blake3).hexdigest()  # type: ignore[type-var]  # Its `update` returns the hasher.

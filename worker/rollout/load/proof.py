@@ -121,7 +121,7 @@ def _mapped_files(directory: Path, record: VersionRecord, proof: Proof) -> Mappe
         _, *weights = stored_files(directory)  # The graph's own file is read into memory.
         return MappedFiles(record.version, weights)
     mapped = MappedFiles(record.version, packed_files(directory))
-    if packed_digests(directory) != proof.packed:
+    if mapped.digests != proof.packed:
         raise Unavailable(f"the packed weights of version {record.version} have changed since their validation")
     return mapped
 

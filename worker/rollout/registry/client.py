@@ -15,7 +15,7 @@ from itertools import product
 from pathlib import Path
 from typing import Any, Final
 
-from heimdall.errors import HeimdallError, ModelRejected
+from heimdall.errors import CaptureError, HeimdallError, ModelRejected
 from heimdall.inference.model.files import CONTRACT_NAME
 from heimdall.wire.control import Rollback
 from worker.rollout.manifest import INHERIT_TAG, MANIFEST_TAG, Manifest, manifest_in
@@ -23,6 +23,7 @@ from worker.rollout.plan import (
     CANARY,
     CANARY_TAGS,
     FAILED_TAG,
+    LAST_FAILURE_TAG,
     PAUSED_TAG,
     PREVIOUS_TAG,
     PRODUCTION,
@@ -44,9 +45,10 @@ from worker.rollout.registry.mlflow_library import (
     translated,
 )
 from worker.rollout.registry.removal import ENDED_TAG, REMOVED, has_ended, remove_alias, remove_tag, tags_of
-from worker.rollout.registry.roles import ROLES, TRIAL_ROLES, passed_over, roles_of
+from worker.rollout.registry.roles import ROLES, TRIAL_ROLES, newest_in, passed_over, roles_of
 from worker.rollout.registry.sources import local_path, metrics_of, run_of
 from worker.rollout.registry.uploads import Uploader
+from worker.rollout.registry.uri import check_registry_uri
 from worker.rollout.room import ANY_ROOM, Room
 from worker.rollout.version_files import check_storable, check_weights, model_digest, model_files
 
@@ -71,9 +73,16 @@ class Registry:
     Args:
         tracking_uri: URL of the MLflow server, or `sqlite:///…`.
         with_metrics: whether `view` and `find` also read the versions' training metrics, which can take long.
+
+    Raises:
+        CaptureError: workers could not use the URI.
     """
 
     def __init__(self, tracking_uri: str, name: str, *, with_metrics: bool = True) -> None:
+        try:
+            check_registry_uri(tracking_uri)
+        except ValueError as error:
+            raise CaptureError(f"the tracking URI is not valid: it {error}") from None
         self._with_metrics = with_metrics
         self._uri = tracking_uri
         self._name = name
@@ -85,9 +94,14 @@ class Registry:
             load_mlflow()
             self._ask(self._client)
 
+    @property
+    def sqlite_file(self) -> Path | None:
+        """The database file of an SQLite registry, or None for any other registry."""
+        return sqlite_file(self._uri)
+
     def absent_file(self) -> Path | None:
         """Return the registry's path if it is a local registry that has not been created yet, and None otherwise."""
-        file = local_path(self._uri) if self._uri.startswith("file:") else sqlite_file(self._uri)
+        file = local_path(self._uri) if self._uri.startswith("file:") else self.sqlite_file
         return None if file is None or file.exists() else file
 
     def is_empty(self) -> bool:
@@ -117,6 +131,11 @@ class Registry:
         record = Rollback(version=version, at=at, reason=_shortened(reason)).model_dump_json()
         self._ask(lambda: self._client().set_model_version_tag(self._name, version, ROLLBACK_TAG, record))
         self._ask(lambda: self._client().set_model_version_tag(self._name, version, FAILED_TAG, reason[:_MAX_TEXT]))
+
+    def note_last_failure(self, version: str, reason: str) -> None:
+        """Record why a version has failed, before it gets another trial. Raises as `mark_failed` does."""
+        text = _shortened(reason)
+        self._ask(lambda: self._client().set_model_version_tag(self._name, version, LAST_FAILURE_TAG, text))
 
     def note_served(self, version: str) -> None:
         """Record in the registry that the workers now run this model version in production."""
@@ -187,6 +206,16 @@ class Registry:
             Unavailable: the registry does not answer.
         """
         return self._ask(lambda: self._find(version or self._of_alias(str(alias)), alias or ""))
+
+    def find_staged(self, stage: str) -> VersionRecord:
+        """Find the newest version in a stage, or the newest of all for `latest`. Raises as `find` does."""
+        self._ask(lambda: self._client().get_registered_model(self._name))  # Says so if the name is wrong.
+        if (version := newest_in(stage, self._ask(self._versions))) is None:
+            raise ModelRejected(
+                f"no version is in that stage. If you use aliases, write models:/{self._name}@{PRODUCTION}; "
+                "`heimdall model list` shows the versions"
+            )
+        return self.find(version=version)
 
     def metrics_of_version(self, version: str) -> dict[str, float]:
         """Return a version's training metrics. Raises the same errors as `find`."""
@@ -332,7 +361,7 @@ class Registry:
         for role in TRIAL_ROLES:
             if roles.get(role) == version:
                 remove_alias(self._client(), self._name, version, role)
-        for name in tags_of(self._version(version)).keys() & CANARY_TAGS:
+        for name in tags_of(self._version(version)).keys() & {*CANARY_TAGS, LAST_FAILURE_TAG}:
             remove_tag(self._client(), self._name, version, name)
 
     def _forget_ended_trials(self) -> None:

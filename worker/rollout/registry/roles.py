@@ -4,7 +4,7 @@ A model without the alias `production` uses stages. Its production version is th
 version in `Staging` is on trial once it has a canary weight: as the canary, or with the weight 0 as the shadow.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from worker.rollout.plan import CANARY, PRODUCTION, SHADOW, SPLIT_TAG, WEIGHT_TAG, Split, VersionRecord, percent_in
@@ -14,7 +14,13 @@ TRIAL_ROLES: Final = (CANARY, SHADOW)
 ROLES: Final = (PRODUCTION, *TRIAL_ROLES)
 PRODUCTION_STAGE: Final = "Production"
 ARCHIVED_STAGE: Final = "Archived"
-_TRIAL_STAGE: Final = "Staging"
+TRIAL_STAGE: Final = "Staging"
+_NO_STAGE: Final = "None"
+STAGE_VARIABLE: Final = "MLFLOW_MODEL_STAGE"
+"""The variable with which fulgidus/heimdall names the stage that it serves."""
+LATEST: Final = "latest"
+"""Stands for all stages in a model's URI."""
+STAGES: Final = (PRODUCTION_STAGE, TRIAL_STAGE, ARCHIVED_STAGE, _NO_STAGE)
 
 
 def roles_of(model: Any, versions: Callable[[], Iterable[Any]], version_of: Callable[[str], Any]) -> dict[str, str]:
@@ -35,11 +41,22 @@ def roles_of(model: Any, versions: Callable[[], Iterable[Any]], version_of: Call
     return {role: named[role] for role in ROLES if role in named}
 
 
+def has_stage(model_version: Any) -> bool:
+    """Return whether somebody has moved a version to a stage."""
+    return bool(model_version.current_stage != _NO_STAGE)
+
+
+def newest_in(stage: str, versions: Iterable[Any]) -> str | None:
+    """Return the version that `models:/NAME/STAGE` means in MLflow, which ignores the stage's case."""
+    staged = [int(each.version) for each in versions if stage.lower() in {LATEST, each.current_stage.lower()}]
+    return str(max(staged)) if staged else None
+
+
 def staged_role(model_version: Any) -> str | None:
     """Return the role that a version's stage asks for, if any."""
     if model_version.current_stage == PRODUCTION_STAGE:
         return PRODUCTION
-    if model_version.current_stage == _TRIAL_STAGE and WEIGHT_TAG in tags_of(model_version):
+    if model_version.current_stage == TRIAL_STAGE and WEIGHT_TAG in tags_of(model_version):
         return SHADOW if percent_in(model_version.tags[WEIGHT_TAG]) == 0 else CANARY
     return None
 
@@ -52,15 +69,20 @@ def passed_over(model: Any, roles: Mapping[str, str], canary: VersionRecord | No
         if alias.lower() in ROLES and not (alias in TRIAL_ROLES and str(version) == roles.get(PRODUCTION))
     ]
     marks += [
-        (str(latest.version), f"the stage {PRODUCTION_STAGE}", PRODUCTION, f"the alias `{PRODUCTION}` takes precedence")
+        (str(latest.version), f"the stage {latest.current_stage}", role, _why_stage_is_void(role, model.aliases))
         for latest in model.latest_versions or ()
-        if latest.current_stage == PRODUCTION_STAGE
+        if (role := staged_role(latest))
     ]
     for version, mark, role, reason in marks:
         if roles.get(role) != version:
             yield f"version {version} has {mark}, but does not serve as {role}, because {reason}"
     if canary is not None:
         yield from _unreadable_tags(canary)
+
+
+def _why_stage_is_void(role: str, aliases: Container[str]) -> str:
+    alias = PRODUCTION if PRODUCTION in aliases else role
+    return f"the alias `{alias}` takes precedence. To use stages, delete that alias in MLflow"
 
 
 def _why_alias_is_void(alias: str) -> str:

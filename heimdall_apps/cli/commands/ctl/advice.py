@@ -1,5 +1,6 @@
 """What a team can do about a verdict of "too little evidence". Waiting is advised only where it can help."""
 
+import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -17,6 +18,12 @@ from worker.batch.fallback.verdict import PROVING_JOBS
 from worker.rollout.contradiction import PLACE_SIGMAS
 
 _SEND: Final = "labelled recordings with `heimdall evaluate FOLDER --beacons`"
+_PLACES_PER_SQUARE: Final = 0.7
+"""Number of places that random fixes can fill into a square whose side is a place's radius.
+
+Places are at least one radius apart, like discs of that diameter. Discs that are added at random jam once they cover
+54.7 % of the plane, and 0.547 / (π/4) is 0.7.
+"""
 
 
 class Traffic(NamedTuple):
@@ -51,15 +58,32 @@ def advice(points: Sequence[Point], trial: TrialFigures, traffic: Traffic) -> st
         )
     send = _send_beacons(trial)
     if "samples" in unknown or unknown == {"latency"}:
-        return f"Wait until {SAMPLES} samples have been compared and some timed, or {send}."
+        wait = f"Wait until {SAMPLES} samples have been compared and some timed, or {send}."
+        return f"{wait} {_room_for_places(trial, version)}" if "places" in unknown else wait
     if "places" in unknown:
         return (
-            f"The jobs come from too few places. Waiting helps only if transmitters move, or new ones appear. "
-            f"Otherwise, {send}; they must be from {PLACES} places, {PLACE_SIGMAS:g} of production's sigmas "
-            f"apart. If the area is too small for that, or no other places matter, decide by the points above, and run "
-            f"`heimdall ctl promote {version}`, which needs no pass."
+            f"The jobs come from too few places. {_room_for_places(trial, version)} In a larger area, waiting helps "
+            f"only if transmitters move, or new ones appear; otherwise, {send}."
         )
     return _about_beacons(trial)
+
+
+def _room_for_places(trial: TrialFigures, version: str) -> str:
+    """Say how large an area must be for a pass, and how to decide in a smaller one."""
+    spacing = f"A pass needs {PLACES} places that are {PLACE_SIGMAS:g} of production's sigmas apart"
+    if trial.place_radius_m:
+        width_m = trial.place_radius_m * math.sqrt(PLACES / _PLACES_PER_SQUARE)
+        spacing += f", here {_km(trial.place_radius_m)}, and so an area about {_km(width_m)} across"
+    return (
+        f"{spacing}. If yours is too small for that, neither waiting nor beacons will give a pass: compare the "
+        "versions on labelled recordings with `heimdall evaluate FOLDER --model OLD --model NEW`, and then run "
+        f"`heimdall ctl promote {version}`, which needs no pass."
+    )
+
+
+def _km(length_m: float) -> str:
+    """Write a length in kilometres, with two significant digits."""
+    return f"{float(f'{length_m / 1000:.2g}'):,g} km"
 
 
 def _about_beacons(trial: TrialFigures) -> str:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from collections.abc import Callable
 from functools import partial
 from getpass import getuser
 from typing import Annotated
@@ -16,7 +17,7 @@ from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
 from heimdall_apps.cli.commands.ctl import options as o
 from heimdall_apps.cli.commands.ctl.execution import Watch, carry_out
 from heimdall_apps.cli.commands.ctl.execution import promote as carry_out_promotion
-from heimdall_apps.cli.commands.ctl.order import Order
+from heimdall_apps.cli.commands.ctl.order import Change, Order
 from heimdall_apps.cli.commands.ctl.registry_changes import Rollouts
 from heimdall_apps.cli.commands.ctl.status import OrderStatus, parts_of
 from heimdall_apps.cli.commands.ctl.swap_figures import SwapFigures, follow_events
@@ -95,14 +96,8 @@ def canary(  # noqa: PLR0913 - a command's options
         order = Order("canary --off", "reload", registry.name, change=lambda: rollouts.end(CANARY))
     else:
         share, tried = _share(weight), str(version)
-        title = f"canary {tried} at {share_text(share, split)}"
-        order = Order(
-            title,
-            "reload",
-            registry.name,
-            change=lambda: rollouts.canary(tried, share, expect_change=expect_change, split=split),
-            preflight=partial(_warnings, rollouts, tried),
-        )
+        start = partial(rollouts.canary, tried, share, expect_change=expect_change, split=split)
+        order = _trial(f"canary {tried} at {share_text(share, split)}", tried, start, fleet, registry)
     _run(fleet, order, registry)
 
 
@@ -116,13 +111,7 @@ def shadow(
     if _version_or_off(version, off=off) is None:
         order = Order("shadow --off", "reload", registry.name, change=lambda: rollouts.end(SHADOW))
     else:
-        order = Order(
-            f"shadow {version}",
-            "reload",
-            registry.name,
-            change=lambda: rollouts.shadow(str(version)),
-            preflight=partial(_warnings, rollouts, str(version)),
-        )
+        order = _trial(f"shadow {version}", str(version), partial(rollouts.shadow, str(version)), fleet, registry)
     _run(fleet, order, registry)
 
 
@@ -190,7 +179,25 @@ def _share(weight: float | None) -> float:
 
 
 def _rollouts(registry: o.RegistryOptions) -> Rollouts:
-    return Rollouts(registry.tracking_uri, registry.name)
+    try:
+        return Rollouts(registry.tracking_uri, registry.name)
+    except CaptureError as error:
+        raise error_exit("ctl", error, ExitCode.USAGE) from None
+
+
+def _trial(
+    title: str, version: str, start: Callable[[], Change], fleet: o.FleetOptions, registry: o.RegistryOptions
+) -> Order:
+    """Return the order that puts a version on trial by calling `start`."""
+    from heimdall_apps.cli.commands.ctl.preflight import keep_failure  # noqa: PLC0415 - other commands start faster without it
+
+    rollouts = _rollouts(registry)
+
+    def change() -> Change:
+        keep_failure(rollouts, version, fleet.url, registry.name)
+        return start()
+
+    return Order(title, "reload", registry.name, change=change, preflight=partial(_warnings, rollouts, version))
 
 
 def _warnings(rollouts: Rollouts, version: str) -> list[str]:

@@ -232,8 +232,8 @@ class _Steps:
             self.status.reverted = self.promotion.undo()
         except HeimdallError as failure:
             raise Unavailable(
-                f"{reason}, and restoring the registry failed ({failure}). Check the alias `{PRODUCTION}`; before "
-                f"this command, it pointed to version {self.choice.left or 'none'}"
+                f"{reason}, and restoring the registry failed ({failure}). Check which version is in {PRODUCTION}; "
+                f"before this command, it was version {self.choice.left or 'none'}"
             ) from failure
 
 

@@ -1,10 +1,8 @@
 """Options shared by the commands of `heimdall ctl`, and checks of their values."""
 
-import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Annotated, Final
 
 import typer
@@ -43,26 +41,6 @@ _instance = _matching(
     "(?!all$)[A-Za-z0-9_.-]{1,128}", "a worker's name must not be `all`, and may contain only letters, digits and _ . -"
 )
 check_name = _matching("[A-Za-z0-9_.-]{1,64}", "a model's name may contain only letters, digits and _ . -")
-
-
-def check_tracking_uri(uri: str | None) -> str | None:
-    """Validate the registry URI by the same rules as the worker.
-
-    Without this check, MLflow would treat a host name that lacks `http://` as a local folder.
-    """
-    from worker.config.urls import check_registry_uri  # noqa: PLC0415 - other commands start faster without it
-
-    try:
-        if uri is not None:
-            check_registry_uri(uri)
-    except ValueError as error:
-        raise typer.BadParameter(f"it {error}") from None
-    return uri
-
-
-def check_source_uri(uri: str) -> str | None:
-    """Validate the URI for a command that may need no registry. MLflow's own variable may be meant for other work."""
-    return uri if uri == os.environ.get(URI_VARIABLES[-1]) else check_tracking_uri(uri)
 
 
 def shown_uri(uri: str) -> str:
@@ -110,11 +88,10 @@ Instance = Annotated[
         "--instance NAME", "Send the command to this worker only, without changing the registry.", callback=_instance
     ),
 ]
-_tracking_uri: Final = partial(
-    _registry, "--tracking-uri URI", "URL of the MLflow server, or of its database: sqlite:///…", envvar=URI_VARIABLES
-)
-TrackingUri = Annotated[str, _tracking_uri(callback=check_tracking_uri)]
-SourceUri = Annotated[str, _tracking_uri(callback=check_source_uri)]
+TrackingUri = Annotated[
+    str,
+    _registry("--tracking-uri URI", "URL of the MLflow server, or of its database: sqlite:///…", envvar=URI_VARIABLES),
+]
 Name = Annotated[
     str, _registry("--name NAME", "Name of the registered model.", envvar=NAME_VARIABLES, callback=check_name)
 ]

@@ -13,6 +13,7 @@ from worker.rollout.plan import (
     CANARY_TAGS,
     EXPECT_CHANGE_TAG,
     FAILED_TAG,
+    LAST_FAILURE_TAG,
     PAUSED_TAG,
     PREVIOUS_TAG,
     PRODUCTION,
@@ -27,7 +28,6 @@ from worker.rollout.plan import (
     trial_started_ms,
 )
 from worker.rollout.registry.removal import ENDED_TAG
-from worker.rollout.registry.roles import staged_role
 
 
 def _changing[**Params](
@@ -79,7 +79,7 @@ class Rollouts(UndoableRegistry):
         they still run is chosen.
         """
         if (left := self._ask(self._production)) is None:
-            raise ModelRejected(f"no version has the alias `{PRODUCTION}`, so there is nothing to roll back")
+            raise ModelRejected(f"no version is in {PRODUCTION}, so there is nothing to roll back")
         return Choice(self._ask(lambda: self._rollback_target(left, serving)), served=True, left=left)
 
     def shadow(self, version: str) -> Change:
@@ -87,9 +87,8 @@ class Rollouts(UndoableRegistry):
         return self._change(lambda: self._shadow(version))
 
     def assign(self, role: str, version: str) -> None:
-        """Point an alias to a new version, without any check."""
-        self._ask(lambda: self._tag(self._version(version), ENDED_TAG.format(role=role), None))
-        self._ask(lambda: self._point(role, version))
+        """Give a version a role, without any check."""
+        self._ask(lambda: self._give_role(role, version))
 
     def end(self, part: str) -> Change:
         """Remove the canary model or the shadow model from the rollout."""
@@ -106,7 +105,7 @@ class Rollouts(UndoableRegistry):
         if before is not None and before != version:
             self._history().note_served(before, again=False)
             messages += self._tag(model_version, PREVIOUS_TAG, before)
-        messages += self._clear_mark(model_version)
+        messages += self._clear_mark(model_version) + self._tag(model_version, LAST_FAILURE_TAG, None)
         if roles.get(PRODUCTION) != version:
             self._put_into_production(version)
             messages.append(f"{PRODUCTION} is version {version}, was {choice.left or 'none'}")
@@ -133,7 +132,8 @@ class Rollouts(UndoableRegistry):
 
     def _rollback_target(self, left: str, serving: str | None) -> str:
         tags = {record.version: record.tags for record in self.records()}
-        sound = [version for version in tags if FAILED_TAG not in tags[version] and version != left]
+        marks = {FAILED_TAG, LAST_FAILURE_TAG}
+        sound = [version for version in tags if marks.isdisjoint(tags[version]) and version != left]
         if serving in sound:
             return str(serving)
         served = [version for version in sound if SERVED_TAG in tags[version]]
@@ -199,12 +199,15 @@ class Rollouts(UndoableRegistry):
         messages = self._clear_mark(self._version(version))
         if before == version:
             return messages
-        if before is not None and staged_role(replaced := self._version(before)) == part:
-            messages += self._tag(replaced, WEIGHT_TAG, None)  # Its stage would give it the role back later.
-        self._tag(self._version(version), ENDED_TAG.format(role=part), None)
-        if self._roles().get(part) != version:
-            self._point(part, version)
+        messages += self._give_role(part, version)
         return [*messages, f"{part} is version {version}, was {before or 'none'}"]
+
+    def _give_role(self, role: str, version: str) -> list[str]:
+        if role == PRODUCTION:
+            self._put_into_production(version)
+            return []
+        self._tag(self._version(version), ENDED_TAG.format(role=role), None)
+        return self._put_on_trial(role, version)
 
     def _start_trial(self, version: str) -> list[str]:
         """Give a version a new trial record, unless it is on trial already."""

@@ -4,18 +4,23 @@ Commands do not lock the registry, because a killed command would leave its lock
 promotion is undone, it restores only those aliases, stages and tags that nobody has changed since.
 """
 
+import os
 import warnings
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
 from heimdall_apps.cli.commands.ctl.order import Change
-from worker.rollout.plan import (
-    PRODUCTION,
-    planned_parts,
-)
+from worker.rollout.plan import PRODUCTION, SHADOW, WEIGHT_TAG, planned_parts
 from worker.rollout.registry.client import Registry
-from worker.rollout.registry.roles import ARCHIVED_STAGE, PRODUCTION_STAGE
+from worker.rollout.registry.roles import (
+    ARCHIVED_STAGE,
+    PRODUCTION_STAGE,
+    STAGE_VARIABLE,
+    TRIAL_STAGE,
+    has_stage,
+    staged_role,
+)
 
 _STAGE: Final = "stage"
 """The name under which a change of a version's stage is recorded. No tag of ours has it."""
@@ -107,13 +112,35 @@ class UndoableRegistry(Registry):
             self._client().transition_model_version_stage(self._name, model_version.version, stage)
         return [f"version {model_version.version} is in the stage {stage}"]
 
+    def _uses_stages(self) -> bool:
+        """Return whether roles must be given by stages, because an alias would override the team's later moves.
+
+        Before the first version has a stage, only the team's environment shows that.
+        """
+        if PRODUCTION in self._aliases():
+            return False
+        return bool(os.environ.get(STAGE_VARIABLE)) or any(map(has_stage, self._versions()))
+
+    def _put_on_trial(self, role: str, version: str) -> list[str]:
+        """Give a version the alias of a trial's role, or else the stage. A canary needs its weight too."""
+        if not self._uses_stages():
+            self._point(role, version)
+            return []
+        messages = self._tag(self._version(version), WEIGHT_TAG, "0") if role == SHADOW else []
+        messages += self._stage(self._version(version), TRIAL_STAGE)
+        for other in self._versions():
+            if str(other.version) != version and staged_role(other) == role:
+                messages += self._tag(other, WEIGHT_TAG, None)
+        if role in self._aliases():
+            self._point(role, None)
+        return messages
+
     def _put_into_production(self, version: str) -> None:
-        """Move the alias, or the stage if that names production. An alias would override all later moves of stages."""
-        staged = [] if PRODUCTION in self._aliases() else self._versions()
-        replaced = [other for other in staged if other.current_stage == PRODUCTION_STAGE]
-        if not replaced:
+        """Give a version the alias `production`, or else the stage."""
+        if not self._uses_stages():
             self._point(PRODUCTION, version)
             return
+        replaced = [other for other in self._versions() if other.current_stage == PRODUCTION_STAGE]
         self._stage(self._version(version), PRODUCTION_STAGE)
         # Oldest first: the newest in the stage serves, so production changes only once.
         for other in sorted(replaced, key=lambda other: int(other.version)):

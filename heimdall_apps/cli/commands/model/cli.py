@@ -19,7 +19,6 @@ from heimdall_apps.cli.commands.ctl.options import (
     DEFAULT_TRACKING_URI,
     AsJson,
     Name,
-    SourceUri,
     TrackingUri,
     Version,
     check_version,
@@ -58,7 +57,7 @@ def check(  # noqa: PLR0913 - a command's options
     model: o.ModelArgument,
     *,
     contract: o.Contract = None,
-    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     max_batch: o.MaxBatch = 32,
     run: o.RunOptions,
     providers: o.ProviderOptions,
@@ -102,7 +101,8 @@ def register(  # noqa: PLR0913 - a command's options
         o.Alias,
         option(
             "--alias production|canary|shadow|none",
-            "Role of the version. With `production`, workers validate it before it replaces the current one.",
+            "Role of the version, given by a stage if you use stages. With `production`, workers validate it "
+            "before it replaces the current one.",
         ),
     ] = o.Alias.NONE,
     force: Annotated[
@@ -220,7 +220,7 @@ def init(  # noqa: PLR0913 - a command's options
         option("--like DRAFT", "Start from the values of an existing contract."),
     ] = None,
     described: FileOptions,
-    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
 ) -> None:
     """Draft a contract from the ONNX graph, and list the values that you must still fill in."""
@@ -261,7 +261,7 @@ def familiar(  # noqa: PLR0913 - a command's options
     ] = 0.01,
     labels: Labels = None,
     described: FileOptions,
-    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
 ) -> None:
     """Add an out-of-distribution check to the contract, which flags jobs unlike the training data."""
@@ -316,7 +316,7 @@ def golden(  # noqa: PLR0913 - a command's options
     labels: Labels = None,
     described: FileOptions,
     stamps: StampOptions,
-    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
     run: o.RunOptions,
 ) -> None:
@@ -363,7 +363,7 @@ def features(  # noqa: PLR0913 - a command's options
     labels: Labels = None,
     described: FileOptions,
     unlabelled: Annotated[bool, option("--unlabelled", "Also include recordings without ground truth.")] = False,
-    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     force: Annotated[bool, option("--force", "Replace the output if it exists.")] = False,
 ) -> None:
     """Write the model's inputs as workers compute them, with the ground truths, for training."""
@@ -395,7 +395,7 @@ def quantize(  # noqa: PLR0913 - a command's options
         ),
     ] = False,
     json: Annotated[bool, option("--json", "Print the comparison as one line of JSON.")] = False,
-    tracking_uri: SourceUri = DEFAULT_TRACKING_URI,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     run: o.RunOptions,
 ) -> None:
     """Make a network faster with 8-bit integers, and compare it with the original on held-out recordings."""

@@ -15,7 +15,6 @@ from heimdall_apps.cli.commands.model.completing import with_contract
 from heimdall_apps.cli.commands.model.inputs import Candidate, NoSuchModel, candidate, structure
 from heimdall_apps.cli.commands.model.options import RunOptions
 from heimdall_apps.cli.console.messages import stderr
-from worker.config.urls import check_registry_uri
 from worker.rollout.registry.client import Registry
 
 _WITHOUT_WRITING: Final = (
@@ -39,10 +38,6 @@ def downloaded(
             version has no contract and cannot inherit one.
     """
     tracking_uri = tracking_uri or DEFAULT_TRACKING_URI
-    try:
-        check_registry_uri(tracking_uri)
-    except ValueError as error:
-        raise CaptureError(f"--tracking-uri {error}") from None
     with ExitStack() as files:
         try:
             found = files.enter_context(candidate(address, contract, tracking_uri))

@@ -35,7 +35,7 @@ class Registration:
 
     Attributes:
         model: a path, or a model in MLflow, such as `models:/NAME/1` or `runs:/RUN/model`.
-        alias: alias to assign to the new version, if any.
+        alias: the role to give the new version, if any.
         if_empty: whether to do nothing if the registered model already has a version.
         max_batch: largest batch size to check, or None to skip the checks.
         limits: resource limits of the child process that runs the model.
@@ -129,10 +129,9 @@ def _add(found: Candidate, registry: Registry, wanted: Registration, console: Co
     created = registry.absent_file()
     metrics = found.metrics | wanted.metrics
     joins_production = wanted.alias is not None and _has_production(registry)
-    alias = None if joins_production else wanted.alias
     with stderr().status("storing the model"):
         version = registry.register(
-            found.model, contract=found.contract, alias=alias, metrics=metrics, tags=found.lineage
+            found.model, contract=found.contract, alias=None, metrics=metrics, tags=found.lineage
         )
     if created is not None:
         console.print(f"Created a new registry {created}, because none existed.")
@@ -144,6 +143,8 @@ def _add(found: Candidate, registry: Registry, wanted: Registration, console: Co
         _allow_inheritance(registry, wanted, console)
     if joins_production:
         return _join(version, registry, wanted, console)
+    if wanted.alias is not None:
+        Rollouts(wanted.tracking_uri, wanted.name).assign(wanted.alias, version)
     console.print(_next(wanted, version))
     return True
 

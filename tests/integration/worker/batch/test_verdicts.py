@@ -19,7 +19,7 @@ from tests.support.checkout import ROOT
 from tests.support.metrics import page
 from tests.support.station import publisher
 from tests.support.waiting import until
-from worker.rollout.plan import EXPECT_CHANGE_TAG, FAILED_TAG
+from worker.rollout.plan import EXPECT_CHANGE_TAG, FAILED_TAG, LAST_FAILURE_TAG
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 NETWORK = ROOT / "examples/models/torino.onnx"
@@ -126,17 +126,24 @@ async def test_beacons_keep_a_canary_that_corrects_production(own_station, tmp_p
 
 
 async def test_promote_refuses_a_shadow_that_has_failed_unless_forced(own_station, tmp_path):
-    """A shadow is never withdrawn, because it answers no job."""
+    """A shadow is never withdrawn, because it answers no job. A new trial without jobs does not undo its failure."""
     operator = Operator(own_station, NETWORK, swapped(tmp_path))
     await operator.run("ctl shadow 3 --timeout 600")
     await operator.locate(60, beacons=True)
     await operator.reached("compared_count", 60)
     await operator.reached("truth_count", 60)
-    assert "--force" in await operator.run("ctl promote 3 --timeout 600", 1)
+    refusal = " ".join((await operator.run("ctl promote 3 --timeout 600", 1)).split())
+    assert all(f"fails the check `{point}`" in refusal for point in ("contradictions", "beacon coverage"))
+    assert "--force" in refusal
     assert set(await operator.locate(10)) == {"2"}
-    said = await operator.run("ctl promote 3 --force --timeout 600")
-    assert all(f"fails the check `{point}`" in said for point in ("contradictions", "beacon coverage"))
+
+    await operator.run("ctl shadow --off")
+    await operator.run("ctl shadow 3 --timeout 600")
+    assert "version 3 has failed before" in await operator.run("ctl promote 3 --timeout 600", 1)
+    said = " ".join((await operator.run("ctl promote 3 --force --timeout 600")).split())
+    assert "fails the check `contradictions`" in said
     assert "production is version 3" in said
+    assert LAST_FAILURE_TAG not in operator.tags()
 
 
 async def test_the_builtin_model_passes_on_beacons_as_a_canary_of_the_example_network(own_station):

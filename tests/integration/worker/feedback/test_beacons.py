@@ -346,7 +346,7 @@ async def test_hanging_object_store_does_not_fail_jobs(own_station, monkeypatch)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         for name, text in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{silent.getsockname()[1]}"}).items():
             monkeypatch.setenv(name, text)
-        monkeypatch.setattr("heimdall.infra.s3.access.ATTEMPTS", 1)
+        monkeypatch.setattr("heimdall.infra.s3.client._PAUSES_S", ())
         async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:
             assert [(await jobs.locate(tone(seed, n=30_000))).code for seed in range(8)] == [None] * 8
             await counted(worker, "heimdall_kept_jobs_total", over_memory=5, failed=0)
@@ -358,7 +358,7 @@ async def test_hanging_object_store_does_not_fail_jobs(own_station, monkeypatch)
 async def test_jobs_are_archived_to_s3_and_still_answered_when_s3_is_down(own_station, tmp_path, monkeypatch):
     """Jobs archived to S3 can be downloaded and used as a data set. No job fails when S3 goes down."""
     settings = {"truth_users": "guest", "keep_to": "s3://kept/site-1"}
-    monkeypatch.setattr("heimdall.infra.s3.access.ATTEMPTS", 1)
+    monkeypatch.setattr("heimdall.infra.s3.client._PAUSES_S", ())
     async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:
         with object_store(tmp_path) as store:
             store.make_bucket("kept")

@@ -56,6 +56,7 @@ def test_command_without_a_url_uses_the_running_stack(running):
     [
         (["--tracking-uri", "sqlite:///none.db"], "there is no registry"),
         (["--tracking-uri", "sqlite:///none.db", "--model", "builtin"], "--model would change"),
+        (["--tracking-uri", "sqlite:none.db"], "the tracking URI is not valid"),
         (["--name", "theirs"], "--name needs --tracking-uri"),
     ],
 )

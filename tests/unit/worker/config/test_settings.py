@@ -19,7 +19,7 @@ SECRET = "hunter2"
 def _clean_environment(monkeypatch):
     """Remove the machine's settings from the environment."""
     for name in list(os.environ):
-        if name.startswith((ENV_PREFIX, *aliases.DIRECT, aliases.STAGE, "RABBITMQ_", "REDIS_")):
+        if name.startswith((ENV_PREFIX, *aliases.DIRECT, "MLFLOW_MODEL_STAGE", "RABBITMQ_", "REDIS_")):
             monkeypatch.delenv(name)
 
 

@@ -523,6 +523,7 @@ async def test_canary_is_no_longer_expected_while_its_rollback_is_on_the_way_to_
     else:
         world.swapper.failures.reported["2"] = rollback_now("2", "5 of 5")
         await world.swapper.sync(again=False)
+        del world.swapper.failures.reported["2"]  # Its notice has expired, and the next reading has not ended.
     assert world.serving == ("1", None, "3")
     assert world.swapper.named == {"production": "1", "shadow": "3"}
 

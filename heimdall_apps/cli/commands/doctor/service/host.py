@@ -10,7 +10,6 @@ import resource
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -216,9 +215,11 @@ async def examine_claims(settings: Settings) -> Findings:
         One finding per store.
     """
     stores = ClaimStores.of(settings.claim_sources)
-    with closing(stores):
+    try:
         for prefix in stores.prefixes:
             yield await _claim_source(stores, prefix)
+    finally:
+        await stores.close()
 
 
 async def _claim_source(stores: ClaimStores, prefix: str) -> Finding:
@@ -226,7 +227,7 @@ async def _claim_source(stores: ClaimStores, prefix: str) -> Finding:
     try:
         store = stores.check(url, _NOBODY)
         await store.prepare(url)
-        await store.open(url)
+        (await store.open(url)).close()
     except ClaimMissing as error:
         folder = prefix.partition(USER)[0].removeprefix("file://")
         if prefix.startswith("file://") and not os.access(folder, os.R_OK | os.X_OK):

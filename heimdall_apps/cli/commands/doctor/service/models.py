@@ -23,7 +23,7 @@ REGISTRY: Final = Part("registry")
 _INTO_PRODUCTION: Final = (
     "if you use stages, move a version to Production in MLflow; or else, heimdall ctl promote VERSION"
 )
-"""The first promotion sets an alias, which would override all later moves of stages."""
+"""If nothing shows yet that a team uses stages, `ctl promote` sets an alias, which would override them."""
 
 
 async def examine_models(settings: Settings) -> Findings:

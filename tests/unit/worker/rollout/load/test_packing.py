@@ -1,6 +1,7 @@
 """Tests of a large version in the state folder: packed and validated once, shared, and never served once changed."""
 
 import json
+import os
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -144,6 +145,19 @@ def test_no_output_leaves_a_model_whose_mapped_file_was_written_to(folder, load,
     with capture_logs() as logs, pytest.raises(Exited):
         position(version)
     assert [(line["event"], line["file"]) for line in logs] == [("model.files_changed", Path(file).name)]
+
+
+@pytest.mark.usefixtures("exits")
+def test_write_that_restores_the_modification_time_is_noticed(folder, load):
+    """Other permissions change no weight."""
+    version, file = load(), folder / ".heimdall/packed/weights"
+    expected, before = position(version), file.stat()
+    file.chmod(0o600)
+    np.testing.assert_array_equal(position(version), expected)
+    overwrite(file)
+    os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+    with capture_logs(), pytest.raises(Exited):
+        position(version)
 
 
 @pytest.mark.usefixtures("exits")

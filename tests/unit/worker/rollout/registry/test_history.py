@@ -115,6 +115,49 @@ def test_commands_move_stages_if_those_name_production(team, rollouts):
     assert rollouts.find(alias="production").version == "3"
 
 
+@pytest.mark.parametrize(
+    ("stage", "variable", "aliases"),
+    [("Staging", "", {}), ("Archived", "", {}), ("None", "Production", {}), ("None", "", {"production": "1"})],
+)
+@pytest.mark.parametrize("command", ["ctl promote", "model register"])
+def test_first_promotion_keeps_a_teams_stages_working(team, rollouts, monkeypatch, command, stage, variable, aliases):
+    """Only a team that shows no sign of stages gets an alias, and is told once that hides a stage."""
+    monkeypatch.setenv("MLFLOW_MODEL_STAGE", variable)
+    team.stage("1", stage)
+    if command == "ctl promote":
+        serve(rollouts, "1")
+    else:
+        rollouts.assign("production", "1")
+    assert (rollouts.parts(), team.aliases()) == ({"production": "1"}, aliases)
+    team.stage("2", "Production")
+    assert rollouts.parts() == (aliases or {"production": "2"})
+    assert ["To use stages, delete that alias" in text for text in rollouts.view().passed_over] == [True] * len(aliases)
+
+
+def test_trials_by_command_follow_later_moves_of_stages(team, rollouts):
+    """An older version replaces a newer one, and the team can end a trial in MLflow."""
+    team.stage("1", "Production")
+    assert rollouts.canary("3", 10).parts == {"production": "1", "canary": "3"}
+    assert rollouts.canary("2", 10).parts == {"production": "1", "canary": "2"}
+    assert rollouts.shadow("3").parts == {"production": "1", "canary": "2", "shadow": "3"}
+    assert team.aliases() == {}
+    team.stage("2", "Archived")
+    assert rollouts.canary("3", 5).parts == {"production": "1", "canary": "3"}
+    assert rollouts.end("canary").parts == {"production": "1"}
+
+
+def test_alias_that_hides_a_staged_canary_is_named_and_replaced(team, rollouts):
+    """The command removes the alias, which would otherwise keep its version on trial."""
+    for version, stage in (("1", "Production"), ("3", "Staging")):
+        team.stage(version, stage)
+    for version in "23":
+        team.tag(version, WEIGHT_TAG, "10")
+    team.point("canary", "2")
+    [text] = rollouts.view().passed_over
+    assert text.startswith("version 3 has the stage Staging, but does not serve as canary, because the alias `canary`")
+    assert (rollouts.canary("3", 10).parts, team.aliases()) == ({"production": "1", "canary": "3"}, {})
+
+
 def test_split_by_job_gives_the_canary_its_share_of_one_session(team, rollouts):
     """The split outlasts a change of the weight, but not the trial."""
 

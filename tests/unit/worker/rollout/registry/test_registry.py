@@ -15,7 +15,7 @@ import pytest
 from mlflow.exceptions import MlflowException, RestException
 from mlflow.protos.databricks_pb2 import PERMISSION_DENIED, REQUEST_LIMIT_EXCEEDED
 
-from heimdall.errors import ModelRejected
+from heimdall.errors import CaptureError, ModelRejected
 from heimdall.inference.model.files import file_digest
 from tests.support.graphs import contract, write
 from worker.rollout.plan import plan_rollout
@@ -334,8 +334,8 @@ def test_only_a_registration_creates_a_registry(uri, tmp_path, monkeypatch):
 
 def test_unsupported_registry_uri_is_rejected():
     """A URL scheme that MLflow does not support is a wrong setting."""
-    with pytest.raises(ModelRejected, match="unsupported URI"):
-        Registry("ftp://registry", "m").view()
+    with pytest.raises(CaptureError, match="the tracking URI is not valid: it must be http://HOST"):
+        Registry("ftp://registry", "m")
 
 
 def test_view_contains_production_canary_and_shadow(registry, model):

@@ -62,6 +62,23 @@ def test_a_verdict_needs_no_advice(candidate):
     assert advised("shadow", 0, ANYWHERE, candidate, 300) is None
 
 
+def advised_in_a_square(width_m, jobs):
+    """Return the verdict and the advice for equal versions with a sigma of 14 km, and so errors of about 17 km."""
+    truths_m = np.random.default_rng(5).uniform(-width_m / 2, width_m / 2, (jobs, 2)).tolist()
+    trial = trial_of([on_a_plane(truth, truth, 14_000, truth, 14_000, is_beacon=False) for truth in truths_m])
+    points = points_of(trial)
+    return verdict_of(points), advice(points, trial.figures("1", 0, 0).trial, Traffic("2", frozenset({"shadow"}), 0))
+
+
+@pytest.mark.parametrize("jobs", [50, 300])
+def test_coarse_model_is_told_from_the_start_how_large_its_area_must_be(jobs):
+    """An area of the advised width does give a pass, and one of 60 km does not."""
+    verdict, text = advised_in_a_square(60_000, jobs)
+    assert verdict == "too little evidence"
+    assert "here 21 km, and so an area about 110 km across. If yours is too small for that, neither waiting" in text
+    assert advised_in_a_square(110_000, 300) == ("pass", None)
+
+
 def on_beacons(count, width, *, error=0.4, production_width=1.0, **evidence):
     """Return the points and the advice for 300 jobs. Errors and sigmas are multiples of production's error."""
     rng = np.random.default_rng(3)

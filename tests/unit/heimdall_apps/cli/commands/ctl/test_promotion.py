@@ -215,9 +215,7 @@ async def test_error_names_the_version_to_restore_if_a_promotion_cannot_be_rever
     site = await a_site()
     site.workers.pop()
     site.dies_at = "reload"
-    with pytest.raises(
-        Unavailable, match=f"Check the alias `{PRODUCTION}`; before this command, it pointed to version 1"
-    ):
+    with pytest.raises(Unavailable, match="is in production; before this command, it was version 1"):
         await promoted(site, site.register(bad=False), undo=goes_away)
 
 

@@ -18,6 +18,7 @@ from onnx import helper, numpy_helper
 from tests.support.checkout import ROOT
 from tests.support.metrics import value
 from tests.support.models import tone, write_model
+from tests.support.processes import of_each
 from tests.support.station import Publisher, Station, command, publisher
 from tests.support.waiting import until
 from worker.rollout.registry.client import DIGEST_TAG
@@ -167,9 +168,8 @@ async def test_version_that_crashes_during_validation_does_not_kill_the_worker(
 
 def left_behind(downloads: Path, pid: int) -> list[str]:
     """List leftover model download directories and validation child processes."""
-    children = [
-        str(child) for child in psutil.Process(pid).children() if "worker.rollout.load.proof" in child.cmdline()
-    ]
+    commands = of_each(psutil.Process(pid).children(), psutil.Process.cmdline)
+    children = [str(child) for child, words in commands.items() if "worker.rollout.load.proof" in words]
     return [str(path) for path in downloads.glob("heimdall-model-*")] + children
 
 

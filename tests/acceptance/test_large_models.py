@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.ballast import save_split, with_ballast
 from tests.support.models import tone, write_model
+from tests.support.processes import of_each
 from tests.support.station import Station, command, publisher
 from tests.support.waiting import until
 
@@ -31,9 +32,9 @@ def large(tmp_path_factory: pytest.TempPathFactory):
 
 def packed_weights(pid: int) -> dict[int, list]:
     """Return the mappings of packed weights, for each process of a worker that has any."""
-    found = {}
-    for process in (parent := psutil.Process(pid), *parent.children()):
-        if maps := [mapping for mapping in process.memory_maps() if mapping.path.endswith("packed/weights")]:
+    found, parent = {}, psutil.Process(pid)
+    for process, mappings in of_each([parent, *parent.children()], psutil.Process.memory_maps).items():
+        if maps := [mapping for mapping in mappings if mapping.path.endswith("packed/weights")]:
             found[process.pid] = maps
     return found
 

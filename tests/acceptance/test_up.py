@@ -18,6 +18,7 @@ from heimdall_apps.stack.kept.folder import open_folder
 from heimdall_apps.stack.service import read_page
 from tests.support.checkout import ROOT
 from tests.support.own_servers import given_by_url
+from tests.support.processes import of_each
 from tests.support.up import heimdall_up, terminal
 from tests.support.waiting import wait_until
 from worker.rollout.registry.client import Registry
@@ -58,15 +59,8 @@ def pages(up):
 
 def alive(processes):
     """Return the processes that are still running."""
-    return [process for process in processes if process.is_running() and not ended(process)]
-
-
-def ended(process):
-    """Return whether a process has exited, counting zombies as exited."""
-    try:
-        return process.status() == psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return True
+    statuses = of_each(filter(psutil.Process.is_running, processes), psutil.Process.status)
+    return [process for process, status in statuses.items() if status != psutil.STATUS_ZOMBIE]
 
 
 def test_up_command_serves_jobs_stops_cleanly_and_keeps_data_across_restarts(tmp_path):
@@ -85,9 +79,8 @@ def test_up_command_serves_jobs_stops_cleanly_and_keeps_data_across_restarts(tmp
         assert second.returncode == 2
         assert f"already running, as process {up.pid}, with its map at {pages(up)['map']}" in second.stderr
         first_pages, children = pages(up), psutil.Process(up.pid).children(recursive=True)
-        listening = [
-            c.laddr.ip for child in alive(children) for c in child.net_connections("tcp") if c.status == "LISTEN"
-        ]
+        sockets = of_each(children, lambda child: child.net_connections("tcp")).values()
+        listening = [link.laddr.ip for links in sockets for link in links if link.status == "LISTEN"]
         assert set(listening) <= {"127.0.0.1", "::1"}
         assert len(listening) >= 3
         up.signal(signal.SIGINT)
@@ -112,7 +105,8 @@ def test_up_command_serves_jobs_stops_cleanly_and_keeps_data_across_restarts(tmp
 
 def child_named(up, *names):
     """Return the child process of `heimdall up` that has one of the given names."""
-    return next(child for child in alive(psutil.Process(up.pid).children()) if child.name() in names)
+    named = of_each(alive(psutil.Process(up.pid).children()), psutil.Process.name)
+    return next(child for child, name in named.items() if name in names)
 
 
 @pytest.mark.long
@@ -148,8 +142,8 @@ def test_up_command_recovers_from_paused_workers_a_power_cut_and_server_crashes(
 def test_up_command_restarts_a_service_that_ends(tmp_path):
     """Each comes back at its address, and with its token."""
     with heimdall_up(tmp_path, "--temporary") as up:
-        for child in psutil.Process(up.pid).children():
-            if {"map", "gateway", "worker"} & set(child.cmdline()):
+        for child, words in of_each(psutil.Process(up.pid).children(), psutil.Process.cmdline).items():
+            if {"map", "gateway", "worker"} & set(words):
                 child.terminate()
         wait_until(lambda: up.log.read_text().count("is running again") == 3, "three restarts", timeout=600)
         assert httpx.get(pages(up)["map"].partition("/?")[0].partition("/#")[0], trust_env=False).status_code < 500

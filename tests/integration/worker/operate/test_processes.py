@@ -15,6 +15,7 @@ from heimdall.client.transport.control import ROLL_CALL_S, Fleet
 from heimdall_apps.stack.service import ServiceProcess
 from tests.support.metrics import get, page, value
 from tests.support.models import tone
+from tests.support.processes import of_each
 from tests.support.services import NOBODY, without_servers
 from tests.support.station import PATIENCE_S, Station, publisher
 from tests.support.waiting import wait_until
@@ -31,14 +32,14 @@ def started(station: Station) -> ServiceProcess:
 
 def serving(worker: ServiceProcess) -> list[psutil.Process]:
     """Return the worker's child processes that have an open TCP connection."""
-    children = psutil.Process(worker.pid).children()
-    return [child for child in children if any(c.raddr for c in child.net_connections(kind="tcp"))]
+    sockets = of_each(psutil.Process(worker.pid).children(), lambda child: child.net_connections("tcp"))
+    return [child for child, links in sockets.items() if any(link.raddr for link in links)]
 
 
 def until_gone(processes: list[psutil.Process]) -> None:
     """Wait until all the processes have exited."""
     _, alive = psutil.wait_procs(processes, timeout=PATIENCE_S)
-    assert not [process for process in alive if process.status() != psutil.STATUS_ZOMBIE]
+    assert set(of_each(alive, psutil.Process.status).values()) <= {psutil.STATUS_ZOMBIE}
 
 
 @pytest.mark.slow

@@ -98,6 +98,7 @@ def load_table(measured: Measured) -> str:
 def _under_load(turns: Turns) -> Iterator[tuple[str, Estimate]]:
     own = turns[WORKER]
     yield "p95 at 70 % load, ms", estimate(own["p95_ms"])
+    yield "jobs per batch at that load", estimate(own["batch_size"])
     for name in _peers(turns):
         yield f"p95 relative to {name}", estimate(own["p95_ms"], turns[name]["p95_ms"])
     for prefix, cores in {"": "all share the cores", OWN_CORES: "the worker has half of the cores to itself"}.items():

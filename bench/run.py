@@ -3,13 +3,14 @@
 import os
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
 from statistics import median
 from typing import Final
 
 import numpy as np
 
+from bench.batch_sizes import recording_batch_size
 from bench.drain import MeasurementFailed, drain, fitting_count, loaded
 from bench.equal import check_outcomes
 from bench.file_server import FileServer, file_server
@@ -20,6 +21,7 @@ from bench.subjects import HEIMDALL, RunConditions, Running, Subject, running
 from bench.traffic.control import Traffic
 from bench.workloads import Workload
 from heimdall_apps.stack.errors import LocalStackError
+from heimdall_apps.stack.ports import PortLease
 
 CONNECTIONS: Final = 100
 NORMAL, OVERLOAD = 0.7, 1.2
@@ -27,6 +29,10 @@ NORMAL, OVERLOAD = 0.7, 1.2
 _FIGURES: Final = ("jobs_per_s", "cpu_us", "broker_cpu_us", "files_cpu_us")
 _FAILURES: Final = (MeasurementFailed, LocalStackError, RuntimeError, OSError)
 _REST_S: Final = 20.0
+_LATENCY_TURNS: Final = 4
+"""A trial of the latency is as long as so many others, because a queue takes seconds to find its length."""
+_RECENT_PEAKS: Final = 3
+"""The normal load follows the median of so many peaks, because a shared machine's speed drifts within minutes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +85,8 @@ class Contest:
         queue = f"heimdall.bench-{subject.name}"
         self.place.declare(queue)
         self.place.purge(queue)
-        conditions = RunConditions(self.place, workload, queue, processes=self.processes, files=files)
+        port = stack.enter_context(PortLease.take()).port
+        conditions = RunConditions(self.place, workload, queue, processes=self.processes, files=files, http_port=port)
         it = stack.enter_context(running(subject, conditions))
         check_outcomes(it)
         return it
@@ -90,9 +97,7 @@ class Contest:
             yield [*alive[first:], *alive[:first]]
 
     def _under_load(self, alive: Sequence[Running], turns: Turns) -> None:
-        """Measure the worker's throughput at peak load and in overload.
-
-        Then measure the 95th-percentile latency of every benchmarked program at normal load.
+        """Measure the worker's throughput at peak load and in overload, and every program's P95 at normal load.
 
         The load generator competes for the CPU here, so the peak is lower than when a pre-filled queue is drained.
         """
@@ -100,17 +105,18 @@ class Contest:
         cores, others = sorted(os.sched_getaffinity(0)), [*self.place.broker_pids, *self.place.store_pids]
         half = len(cores) // 2
         self.traffic.connect(CONNECTIONS)
-        for _ in range(self.rounds):
+        for order in self._orders(alive):
             self._overload(worker, own)
+            rate = NORMAL * median(own["peak_jobs_per_s"][-_RECENT_PEAKS:])
+            for it in order:
+                port = it.conditions.http_port
+                with recording_batch_size(port, own["batch_size"]) if it is worker else nullcontext():
+                    latencies_s = self.traffic.latencies(it.address, rate, _LATENCY_TURNS * self.turn_s)
+                turns[it.subject.name]["p95_ms"].append(1000 * float(np.quantile(latencies_s, 0.95)))
+                self._rest(it)
             if half:
                 with confined(worker.pids, cores[half:]), confined([*others, self.traffic.pid], cores[:half]):
                     self._overload(worker, own, OWN_CORES)
-        rate = NORMAL * median(own["peak_jobs_per_s"])
-        for order in self._orders(alive):
-            for it in order:
-                latencies_s = self.traffic.latencies(it.address, rate, 1.5 * self.turn_s)
-                turns[it.subject.name]["p95_ms"].append(1000 * float(np.quantile(latencies_s, 0.95)))
-                self._rest(it)
 
     def _overload(self, worker: Running, figures: dict[str, list[float]], prefix: str = "") -> None:
         peak = loaded(worker, self.traffic, 2 * self.turn_s)

@@ -70,6 +70,7 @@ class RunConditions:
         max_batch: maximum number of jobs per batch.
         processes: number of processes that compute.
         files: the store of the workload's files, if its jobs list URLs.
+        http_port: the port of the worker's metrics, or 0 for any.
     """
 
     place: Place
@@ -78,6 +79,7 @@ class RunConditions:
     max_batch: int = MAX_BATCH
     processes: int = 1
     files: FileServer | None = None
+    http_port: int = 0
 
     def settings(self) -> RunSettings:
         """Convert the benchmark conditions to settings for the baseline script and the competing frameworks."""
@@ -198,7 +200,7 @@ def _worker(conditions: RunConditions) -> list[Program]:
         "HEIMDALL_ROUTING_KEY": routing_key(conditions.queue),
         "HEIMDALL_MAX_BATCH_SIZE": str(conditions.max_batch),
         "HEIMDALL_CACHE_ENABLED": "false",
-        "HEIMDALL_HTTP_PORT": "0",
+        "HEIMDALL_HTTP_PORT": str(conditions.http_port),
         "HEIMDALL_INSTANCE": routing_key(conditions.queue),
     }
     if conditions.workload.by_url:

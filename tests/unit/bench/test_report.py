@@ -27,9 +27,10 @@ def test_tables_compare_the_worker_with_each_peer_and_a_baseline_commit():
 
 def test_latency_table_shows_a_peer_that_is_faster_than_the_worker():
     """The load table gives the worker's p95 latency and its ratio to the latency of each peer framework."""
-    turns = {"heimdall": {"p95_ms": [120] * 3}, "a": {"p95_ms": [100] * 3}, "at-x": {}}
+    turns = {"heimdall": {"p95_ms": [120] * 3, "batch_size": [12] * 3}, "a": {"p95_ms": [100] * 3}, "at-x": {}}
     assert load_table({"timing": turns}).splitlines()[2:] == [
         "| p95 at 70 % load, ms | 120 (120 to 120) |",
+        "| jobs per batch at that load | 12 (12 to 12) |",
         "| p95 relative to a | 1.20 (1.20 to 1.20) |",
     ]
 

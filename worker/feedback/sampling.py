@@ -20,6 +20,8 @@ _BACKLOG_BATCH: Final = 24
 """A batch of this many jobs shows that others wait. At most one of them is chosen, whatever time is saved up."""
 _HELD_BYTES: Final = 16 << 20
 """Memory for the bodies of the chosen jobs that are put off while the worker is busy."""
+_HELD_JOBS: Final = 64
+"""Limit on their number, because a small job's parsed fields and results take more memory than its body."""
 _BUSY_S: Final = 0.2
 """A batch of several jobs shows that jobs wait. The worker then counts as busy for so long, even between two batches.
 
@@ -68,7 +70,7 @@ class Sampler:
                 continue
             if not self._put_off and not self._is_busy():
                 self._spend_on(computed)
-            elif self._held_bytes < _HELD_BYTES:
+            elif len(self._put_off) < _HELD_JOBS and self._held_bytes < _HELD_BYTES:
                 self._put_off.append((now, computed))
                 self._held_bytes += len(computed.job.delivery.dataset)
                 self._has_put_off.set()

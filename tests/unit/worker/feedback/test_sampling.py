@@ -56,18 +56,20 @@ async def test_jobs_of_a_busy_worker_are_measured_in_its_next_pause(monkeypatch,
     running.cancel()
 
 
-async def test_a_burst_is_measured_once_no_caller_waits(monkeypatch):
-    """The jobs keep their order, and only 16 MiB of them are held."""
-    desk, burst = Desk(monkeypatch, 0.001), [answer(1 << 20) for _ in range(20)]
+@pytest.mark.parametrize(("size", "held"), [(1 << 20, 16), (1000, 64)])
+async def test_a_burst_is_measured_once_no_caller_waits(monkeypatch, size, held):
+    """The jobs keep their order. Only 16 MiB of large ones are held, and only 64 small ones."""
+    desk, burst = Desk(monkeypatch, 0.001), [answer(size) for _ in range(80)]
     running = asyncio.create_task(desk.sampler.run())
     desk.callers_wait = True
-    desk.sampler.offer(burst)
+    for each in burst:
+        desk.sampler.offer([each])
     desk.now += 1
     await asyncio.sleep(0.05)
     assert not desk.measured
     desk.callers_wait = False
-    await until(lambda: len(desk.measured) == 16, "the measurements")
-    assert [id(job) for job in desk.measured] == [id(each.computed) for each in burst[:16]]
+    await until(lambda: not desk.sampler._put_off, "the measurements")
+    assert [id(job) for job in desk.measured] == [id(each.computed) for each in burst[:held]]
     running.cancel()
 
 
@@ -81,3 +83,14 @@ async def test_a_worker_that_always_has_callers_still_measures_a_little(monkeypa
     await until(lambda: not desk.sampler._put_off, "the end of the wait")
     assert len(desk.measured) == 3
     running.cancel()
+
+
+def test_a_worker_whose_batches_never_stop_keeps_measuring_within_its_share(monkeypatch):
+    """In 100 s without a pause, measurements of 1 ms take at most 1 % of the time, and at least a third of that."""
+    desk = Desk(monkeypatch, 0.001)
+    for _ in range(5000):
+        desk.now += 0.02
+        desk.sampler.offer([answer()] * 10)
+        while desk.sampler._put_off and desk.sampler._take_next():
+            pass
+    assert 333 < len(desk.measured) <= 1000

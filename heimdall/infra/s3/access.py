@@ -111,7 +111,8 @@ def _address(client: Any, bucket: str) -> tuple[URL, Signer]:
         (request,) = intercepted.args
     signing = request["context"].get("signing", {})
     signer = Signer(signing.get("region") or client.meta.region_name, signing.get("signing_name", "s3"))
-    return URL(request["url"].removesuffix(f"/{_KEY}"), encoded=True), signer
+    url = URL(request["url"].removesuffix(f"/{_KEY}"), encoded=True)
+    return url.with_user(None), signer  # boto3 sends no login that the endpoint holds.
 
 
 def _tls_context(session: Any) -> ssl.SSLContext:

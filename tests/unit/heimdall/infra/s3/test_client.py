@@ -80,6 +80,13 @@ async def test_connections_are_kept(store, client):
     assert len({request.port for request in store.requests}) == 1
 
 
+async def test_login_in_the_endpoint_is_ignored_as_in_boto3(store, monkeypatch):
+    """The request is signed with the usual keys."""
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", store.url.replace("//", "//user:secret@"))
+    assert await read() == BODY
+    assert signer(store.requests[0])[0] == store.env["AWS_ACCESS_KEY_ID"]
+
+
 async def test_profile_gives_credentials_region_and_endpoint(store, monkeypatch, tmp_path):
     """No variable but AWS_PROFILE is needed."""
     (tmp_path / "config").write_text(f"[profile site]\nregion = eu-north-1\nendpoint_url = {store.url}\n")

@@ -64,10 +64,21 @@ class Reply(BaseHTTPRequestHandler):
         if self.command == "PUT":
             self.server.objects[self.url] = self.body
             self.answer(200, b"")
+        elif "list-type=2" in self.path:
+            self.answer(200, self._listing())
         elif self.url in self.server.objects:
             self.answer(200, self.server.objects[self.url])
         else:
             self.refuse(404, "NoSuchKey")
+
+    def _listing(self) -> bytes:
+        """List the whole bucket, on one page."""
+        entries = (
+            f"<Contents><Key>{url.removeprefix(self.url + '/')}</Key><Size>{len(content)}</Size></Contents>"
+            for url, content in sorted(self.server.objects.items())
+            if url.startswith(f"{self.url}/")
+        )
+        return f"<ListBucketResult>{''.join(entries)}</ListBucketResult>".encode()
 
     def answer(self, status: int, body: bytes, headers: dict[str, str] | None = None) -> None:
         """Send a whole reply."""

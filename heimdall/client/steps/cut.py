@@ -79,19 +79,26 @@ def windows_of(
 def batches_of(transmissions: Iterable[Transmission], *, ahead: bool = True) -> Iterator[list[Transmission]]:
     """Group transmissions into batches of bounded size, keeping their order.
 
+    If reading stops with a CaptureError, those that were read before it are yielded first.
+
     Args:
         ahead: whether to keep reading after a recording. Pass False for live input, where the next recording may take
             long to arrive.
     """
     batch: list[Transmission] = []
     samples = 0
-    for transmission in transmissions:
-        batch.append(transmission)
-        if isinstance(transmission.job, Capture):
-            samples += max(transmission.job.length * transmission.job.num_channels, _BATCH_SAMPLES // _BATCH_RECORDINGS)
-        is_full = len(batch) == BATCH or samples >= _BATCH_SAMPLES
-        if is_full or (samples > 0 and not ahead):
+    try:
+        for transmission in transmissions:
+            batch.append(transmission)
+            if isinstance(job := transmission.job, Capture):
+                samples += max(job.length * job.num_channels, _BATCH_SAMPLES // _BATCH_RECORDINGS)
+            is_full = len(batch) == BATCH or samples >= _BATCH_SAMPLES
+            if is_full or (samples > 0 and not ahead):
+                yield batch
+                batch, samples = [], 0
+    except CaptureError:
+        if batch:
             yield batch
-            batch, samples = [], 0
+        raise
     if batch:
         yield batch

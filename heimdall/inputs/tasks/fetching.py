@@ -47,11 +47,14 @@ def fetch_all(
     ahead = max(1, min(_TASKS_AHEAD, _BYTES_AHEAD // (max(task.size for task in tasks) or 1)))
     failures = 0
     with ThreadPoolExecutor(ahead, "tasks") as pool:
-        for contents in pool.map(fetch, tasks, buffersize=ahead):
+        for done, contents in enumerate(pool.map(fetch, tasks, buffersize=ahead), 1):
+            yield contents
             failures = failures + 1 if isinstance(contents, JobError) else 0
             if failures == _FAILURES_IN_A_ROW:
-                raise CaptureError(f"stopped, because {failures} tasks in a row could not be read: {contents}")
-            yield contents
+                raise CaptureError(
+                    f"stopped with {len(tasks) - done:,} of {len(tasks):,} tasks left, because {failures} tasks in a "
+                    f"row could not be read: {contents}"
+                )
 
 
 def _read(path: str) -> memoryview | JobError:

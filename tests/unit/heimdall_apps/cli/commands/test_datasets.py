@@ -13,6 +13,7 @@ from heimdall.client.steps import prepare
 from heimdall.inference.builtin import BUILTIN
 from heimdall_apps.cli.main import app
 from tests.support.models import LATITUDE, SAMPLE_RATE, contract, expected_position, metadata, tone, write_model
+from tests.support.scripted_store import scripted_store, use_only
 from tests.support.task_folders import DESCRIBED, RECEIVERS, SAMPLES, samples_of, write_sessions, write_task
 
 NAMES = ["001", "002", "003", "=004\x1b[2J"]
@@ -53,6 +54,22 @@ def test_locate_gives_a_row_for_each_task(sessions):
     assert "malformed_iq" in rows[1]["error"]
     for seed in (0, 2, 3):
         assert float(rows[seed]["latitude"]) == pytest.approx(position_of(seed)[0], abs=1e-5)
+
+
+def test_every_task_up_to_a_lasting_failure_of_the_store_gets_its_row(sessions, monkeypatch, tmp_path):
+    """The stop comes in the middle of a batch. Its message counts the tasks that have no row."""
+    with scripted_store() as store:
+        use_only(monkeypatch, tmp_path, store.env)
+        for number in range(20):
+            files = {f"s3://archive/{number:02}/{file.name}": file.read_bytes() for file in sessions.glob("001/*.npy")}
+            store.objects |= files
+            if number >= 3:
+                store.scripts |= dict.fromkeys(files, lambda reply: reply.refuse(400, "ExpiredToken"))
+        ran = heimdall("locate", "s3://archive", *DESCRIBED, "--model", "net.onnx", "--csv")
+    rows = list(csv.DictReader(io.StringIO(ran.stdout)))
+    assert [row["transmission"] for row in rows] == [f"{number:02}" for number in range(13)]
+    assert [bool(row["latitude"]) for row in rows] == [True] * 3 + [False] * 10
+    assert (ran.exit_code, "stopped with 7 of 20 tasks left" in ran.stderr) == (2, True)
 
 
 def test_loose_files_need_no_start_time_for_a_model_without_times_of_arrival(sessions):

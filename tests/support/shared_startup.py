@@ -16,16 +16,16 @@ def shared_solver():
 
     All other model files are loaded and checked as usual.
     """
-    load, loaded = session._load, {}
+    start, loaded = session._start, {}
     check_golden, passed = file_model.check_golden, []
 
-    def load_once(path, settings, providers):
+    def start_once(path, providers, options, save_to):
         if path != BUILTIN:
-            return load(path, settings, providers)
-        options = (settings.intra_op_num_threads, repr(providers))
-        if options not in loaded:
-            loaded[options] = load(path, settings, providers)
-        return loaded[options]
+            return start(path, providers, options, save_to)
+        key = (options.intra_op_threads, repr([(name, options.options_of(name)) for name in providers]))
+        if key not in loaded:
+            loaded[key] = start(path, providers, options, save_to)
+        return loaded[key]
 
     def check_once(model):
         graph = model.session._session
@@ -35,6 +35,6 @@ def shared_solver():
                 passed.append((graph, model.contract))
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(session, "_load", load_once)
+        patch.setattr(session, "_start", start_once)
         patch.setattr(file_model, "check_golden", check_once)
         yield

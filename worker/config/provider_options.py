@@ -31,5 +31,4 @@ def parse_provider_options(given: object) -> dict[str, dict[str, str]]:
 def _as_text(name: str, value: object) -> str:
     if value is None:
         raise ValueError(f"the option {name} is null: give it a value, or leave it out")
-    # Some options are JSON themselves, such as OpenVINO's `load_config`.
     return json.dumps(value) if isinstance(value, dict | list) else str(value)

@@ -31,7 +31,6 @@ _DTYPES: Final = {
 }
 CPU: Final = "CPUExecutionProvider"
 _CUDA: Final = "CUDAExecutionProvider"
-_OPENVINO: Final = "OpenVINOExecutionProvider"
 _TF32: Final = "use_tf32"
 _DEFAULT_OPTIONS: Final = {_CUDA: {_TF32: "0"}}
 """Provider options that differ from ONNX Runtime's defaults.
@@ -247,11 +246,11 @@ def _start(path: Path, providers: list[str], options: SessionOptions, save_to: P
     settings.log_severity_level = _SILENT
     # Spinning threads would occupy the core that decodes the next batch.
     settings.add_session_config_entry("session.intra_op.allow_spinning", "0")
-    if providers[0] == _OPENVINO:  # It optimises the graph itself, and does not know ONNX Runtime's fused operators.
-        settings.graph_optimization_level = ort.GraphOptimizationLevel.ORT_DISABLE_ALL
     _set_packing(settings, options.packing, save_to)
+    with_options = [(name, options.options_of(name)) for name in providers]
     try:
-        return _load(path, settings, [(name, options.options_of(name)) for name in providers])
+        # With its own fallback, ONNX Runtime would only print why a provider fails, such as for a misspelt option.
+        return ort.InferenceSession(str(path), settings, providers=with_options, enable_fallback=False)
     except Exception as error:
         where = "" if providers == [CPU] else f" on {', '.join(providers)}"
         raise ModelRejected(f"onnxruntime cannot load the model{where}: {_brief(error)}") from error
@@ -268,28 +267,14 @@ def _set_packing(settings: ort.SessionOptions, packing: Packing, save_to: Path |
         settings.add_session_config_entry("session.save_external_prepacked_constant_initializers", "1")
 
 
-def _load(
-    path: Path, settings: ort.SessionOptions, providers: list[tuple[str, dict[str, str]]]
-) -> ort.InferenceSession:
-    # With its own fallback, ONNX Runtime would only print why a provider fails, such as for a misspelt option.
-    create = partial(ort.InferenceSession, str(path), settings, providers=providers, enable_fallback=False)
-    try:
-        return create()
-    except Exception as error:
-        if "FusedMatMul" not in str(error):
-            raise
-    # Up to 1.25, the optimiser fuses a transposed float64 product into an operator that exists only for float32.
-    # Solvers that users have stored contain such products.
-    return create(disabled_optimizers=["MatmulTransposeFusion"])
-
-
 def _available(options: SessionOptions) -> list[str]:
     """Select the available providers, and load CUDA's libraries if they were installed as wheels."""
     known = ort.get_available_providers()
     missing = [name for name in options.providers if name not in known]
     if missing and not options.fallback:
         raise ModelRejected(
-            f"the installed onnxruntime lacks the execution providers {sorted(missing)}; it offers {known}"
+            f"the installed onnxruntime lacks the execution providers {sorted(missing)}; it offers {known}: "
+            "name only those in HEIMDALL_PROVIDERS"
         )
     requested = [name for name in options.providers if name in known]
     if _CUDA in requested:

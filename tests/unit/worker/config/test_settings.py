@@ -414,10 +414,10 @@ def test_setting_that_has_no_effect_is_reported_with_the_reason(monkeypatch, ign
 
 def test_provider_options_become_the_text_that_onnx_runtime_takes(monkeypatch):
     """Numbers, Booleans and nested JSON need no quotes of their own. An empty variable means no options."""
-    given = '{"A": {"device_id": 1, "cache": true, "path": "/c", "load_config": {"CPU": {"THREADS": "1"}}}}'
+    given = '{"A": {"device_id": 1, "cache": true, "path": "/c", "nested": {"CPU": {"THREADS": "1"}}}}'
     monkeypatch.setenv("HEIMDALL_PROVIDER_OPTIONS", given)
     assert Settings().provider_options == {
-        "A": {"device_id": "1", "cache": "True", "path": "/c", "load_config": '{"CPU": {"THREADS": "1"}}'}
+        "A": {"device_id": "1", "cache": "True", "path": "/c", "nested": '{"CPU": {"THREADS": "1"}}'}
     }
     assert read_from(monkeypatch, "HEIMDALL_PROVIDER_OPTIONS=").provider_options == {}
 

@@ -66,8 +66,7 @@ def older(version: str, minimum: str) -> bool:
 
 
 def _releases() -> str:
-    runtimes = ("onnxruntime", "onnxruntime-gpu", "onnxruntime-openvino")
-    packages = ("heimdall-worker", *runtimes, "mlflow-skinny", "redis", "aio-pika")
+    packages = ("heimdall-worker", "onnxruntime", "onnxruntime-gpu", "mlflow-skinny", "redis", "aio-pika")
     found = [f"{name} {importlib.metadata.version(name)}" for name in packages if _installed(name)]
     return f"Python {platform.python_version()}, {', '.join(found)}"
 

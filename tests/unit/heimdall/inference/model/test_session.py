@@ -7,6 +7,7 @@ from onnx import TensorProto
 from typer.testing import CliRunner
 
 from heimdall.errors import ModelRejected
+from heimdall.inference.builtin.graph import Graph, Symbol
 from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.model import session as session_module
 from heimdall.inference.model.session import OnnxSession, SessionOptions
@@ -71,10 +72,22 @@ def test_unsupported_opset_error_gives_the_supported_opset(tmp_path):
         OnnxSession(tmp_path / "model.onnx", SessionOptions())
 
 
+def test_model_with_a_transposed_float64_product_runs(tmp_path):
+    """Stored solvers contain this pattern, which the optimiser must not fuse into an operator for float32."""
+    solver = Graph()
+    matrix = Symbol(solver, "matrix").double()
+    (matrix.op("Transpose", perm=[1, 0]) @ matrix).output("product")
+    onnx.save(solver.model("stored", {"matrix": [3, 2]}, {"product": [2, 2]}), tmp_path / "model.onnx")
+    session = OnnxSession(tmp_path / "model.onnx", SessionOptions())
+    outputs = session.run(["product"], {"matrix": np.ones((3, 2), np.float32)})
+    np.testing.assert_array_equal(outputs["product"], np.full((2, 2), 3))
+
+
 def test_unavailable_execution_provider_is_rejected(tmp_path):
-    """The error gives the name of the execution provider that is not available."""
+    """The error names the execution provider that is not available, those that are, and the setting to change."""
     onnx.save(graph(), tmp_path / "model.onnx")
-    with pytest.raises(ModelRejected, match=r"lacks the execution providers \['NoSuchProvider'\]"):
+    message = r"lacks the execution providers \['NoSuchProvider'\]; it offers .*CPU.* in HEIMDALL_PROVIDERS"
+    with pytest.raises(ModelRejected, match=message):
         OnnxSession(tmp_path / "model.onnx", SessionOptions(providers=("NoSuchProvider", "CPUExecutionProvider")))
 
 

@@ -21,11 +21,7 @@ if { has_broker && has_store; } || docker info > /dev/null 2>&1; then
     exit 0
 fi
 
-mkdir -p out
-lock=out/py-rattler.lock
-trap 'rm -f "$lock"' EXIT
-sed -n '/^py-rattler==/,/[^\\]$/p' requirements/demo.lock > "$lock"
-sh deploy/local/venv.sh "$directory" --no-deps --require-hashes -r "$lock" >&2
+sh deploy/local/venv.sh "$directory" --pinned py-rattler >&2
 
 "$directory/bin/python" - <<'PYTHON'
 import asyncio, sys, tempfile

@@ -1,4 +1,7 @@
-"""Download a server from conda-forge into the user's cache folder, without needing root privileges or conda."""
+"""Download a program from conda-forge into the user's cache folder, without needing root privileges or conda.
+
+`deploy/local/venv.sh` also gets the project's Python this way, with nothing installed but py-rattler.
+"""
 
 import asyncio
 import fcntl
@@ -28,17 +31,21 @@ _UNQUOTED: Final = {
 """Regex replacements that make RabbitMQ's shell scripts work in paths with spaces, keyed by script name."""
 
 
-def programs(package: str) -> Path:
+def programs(package: str, version: str | None = None) -> Path:
     """Return the folder with a package's programs. The first call downloads them and prints a notice.
+
+    Args:
+        version: a release, or a series such as `3.14` for its latest release. By default, that in `VERSIONS`.
 
     Raises:
         MissingProgram: the package cannot be downloaded.
     """
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache").absolute()
-    prefix = cache / "heimdall" / "servers" / f"{package}-{VERSIONS[package]}"
+    version = version or VERSIONS[package]
+    prefix = cache / "heimdall" / "servers" / f"{package}-{version}"
     if not (prefix / _COMPLETE).exists():
         try:
-            _install_once(package, prefix)
+            _install_once(package, version, prefix)
         except OSError as error:
             raise MissingProgram(f"{package} could not be downloaded from {CHANNEL} to {prefix}: {error}") from error
     return prefix / "bin"
@@ -61,7 +68,7 @@ def rabbitmq_scripts(programs: Path) -> Path:
     return scripts
 
 
-def _install_once(package: str, prefix: Path) -> None:
+def _install_once(package: str, version: str, prefix: Path) -> None:
     """Install a package unless another process has already done so.
 
     The download runs in a child process. Otherwise rattler's threads would keep writing to deleted folders after
@@ -73,7 +80,7 @@ def _install_once(package: str, prefix: Path) -> None:
         if (prefix / _COMPLETE).exists():
             return
         _remove_unfinished(prefix)  # What a power cut has left.
-        command = [*_CHILD, package, str(prefix)]
+        command = [*_CHILD, package, version, str(prefix)]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, pass_fds=[lock.fileno()]) as child:
             try:
                 cause = child.communicate()[0].strip()
@@ -92,29 +99,29 @@ def _remove_unfinished(prefix: Path) -> None:
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def download(package: str, prefix: str) -> None:
+def download(package: str, version: str, prefix: str) -> None:
     """Install a package in the child process. On failure, print the cause and exit with code 1."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends it.
     try:
-        asyncio.run(_install(package, Path(prefix), Path(prefix).with_name("tmp")))
+        asyncio.run(_install(package, version, Path(prefix), Path(prefix).with_name("tmp")))
     except Exception as error:  # rattler's exceptions have no common base.
         print(*str(error).rpartition("Caused by:")[2].split())  # The first cause of a chain.
         raise SystemExit(1) from error
 
 
-async def _install(package: str, prefix: Path, downloads: Path) -> None:
+async def _install(package: str, version: str, prefix: Path, downloads: Path) -> None:
     import rattler  # noqa: PLC0415 - of the extra `up`, and only needed once
 
     records = await rattler.solve(
         [CHANNEL],
-        [f"{package} =={VERSIONS[package]}"],
+        [f"{package} {version}.*"],
         gateway=rattler.Gateway(cache_dir=downloads / "index"),
         virtual_packages=rattler.VirtualPackage.detect(),
         channel_relations="disabled",
     )
     size_mb = sum(record.size or 0 for record in records) / 1e6
     print(
-        f"downloading {package} {VERSIONS[package]} from {CHANNEL}, once: "
+        f"downloading {package} {version} from {CHANNEL}, once: "
         f"{len(records)} packages, {size_mb:.0f} MB, into {prefix}",
         file=sys.stderr,
         flush=True,

@@ -29,14 +29,14 @@ print(locate(load("scene.sigmf-meta").capture).position.latitude, client.MINE, s
 
 def usable_python():
     """Return a Python interpreter that the unprivileged user can run. Root's own may be inaccessible."""
-    check = "import sys; sys.exit(sys.version_info < (3, 14))"
+    check = f"import sys; sys.exit(sys.version_info[:2] != {sys.version_info[:2]})"
     for python in (os.path.realpath(sys.executable), "/usr/bin/python3"):
         try:
             subprocess.run([python, "-c", check], check=True, capture_output=True, cwd="/", **NOBODY)
         except OSError, subprocess.CalledProcessError:
             continue
         return python
-    return pytest.skip("no Python 3.14 or newer can be run by a user other than root")
+    return pytest.skip("no Python of this version can be run by a user other than root")
 
 
 def open_folder(parent=None):

@@ -66,7 +66,7 @@ RATTLER = """
 import os, pathlib, signal, types
 Gateway, VirtualPackage = dict, types.SimpleNamespace(detect=list)
 async def solve(channels, specs, **_):
-    assert (channels, specs) == (["conda-forge"], ["redis-server =={version}"])
+    assert (channels, specs) == (["conda-forge"], ["redis-server {version}.*"])
     return [types.SimpleNamespace(size=7_000_000)] * 2
 async def install(records, prefix, cache_dir, **_):
     (prefix / "bin").mkdir(parents=True)

@@ -1,6 +1,6 @@
 # KEDA scales the workers with the length of the queue. Unacknowledged jobs count too: otherwise the queue would look
 # empty as soon as the workers have prefetched it, and they would be stopped while they compute.
-# Needs KEDA 2.16 or later, for `username` and `password`.
+# Needs KEDA 2.17 or later, for `fallback.behavior`.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:

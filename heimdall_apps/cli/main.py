@@ -13,7 +13,7 @@ from heimdall_apps.stack import up_state
 app = typer.Typer(
     name="heimdall",
     cls=LazyCommands,
-    help="Locate radio transmitters from IQ recordings.",
+    description="Locate radio transmitters from IQ recordings.",
     no_args_is_help=True,
     pretty_exceptions_show_locals=False,  # A local may hold the broker's password.
     context_settings={"help_option_names": ["-h", "--help"]},

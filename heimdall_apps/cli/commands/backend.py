@@ -32,7 +32,7 @@ class ModelOptions(WorkerOptions):
         option(
             "--contract-from VERSION",
             "Give a registered version without a contract that of this version. Their fixes need not agree.",
-            min=1,
+            ge=1,
         ),
     ] = None
     tracking_uri: Annotated[

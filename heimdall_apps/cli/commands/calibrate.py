@@ -60,7 +60,8 @@ _NO_POSITION: Final = "the reference transmitter's position is missing: give --a
 Files = Annotated[
     list[str] | None,
     typer.Argument(
-        metavar="FILE", help="Recordings of the reference transmitter, in any format that `heimdall locate` reads."
+        metavar="FILE",
+        description="Recordings of the reference transmitter, in any format that `heimdall locate` reads.",
     ),
 ]
 At = Annotated[
@@ -76,7 +77,7 @@ Parts = Annotated[
     option("--part FROM:TO", "Time range in which the reference transmits, in seconds; repeatable."),
 ]
 Captures = Annotated[
-    list[int] | None, option("--capture N", "Index of a capture that contains the reference; repeatable.", min=0)
+    list[int] | None, option("--capture N", "Index of a capture that contains the reference; repeatable.", ge=0)
 ]
 Out = Annotated[Path, option("--out FILE", "Where to write the receiver table with the clock calibration.")]
 MaxAge = Annotated[
@@ -85,19 +86,19 @@ MaxAge = Annotated[
         "--max-age SECONDS",
         "Seconds for which the calibration stays valid, before and after the references. Default: 30, or 3600 for "
         "clocks on GNSS.",
-        min=0,
-        max=1e8,
+        ge=0,
+        le=1e8,
     ),
 ]
-MaxDrift = Annotated[float, option("--max-drift PPM", "Largest clock drift to accept, in ppm.", min=0)]
+MaxDrift = Annotated[float, option("--max-drift PPM", "Largest clock drift to accept, in ppm.", ge=0)]
 WanderPpb = Annotated[
     float,
     option(
         "--wander PPB",
         "How much a free-running clock's frequency changes per second, in ppb; about 0.5 for a TCXO. Used if the "
         "references cannot measure it.",
-        min=0.001,
-        max=MOST_WANDER_PPB,
+        ge=0.001,
+        le=MOST_WANDER_PPB,
     ),
 ]
 Gnss = Annotated[bool, option("--gnss", "Assume no drift for clocks that appear to be locked to GNSS.")]

@@ -34,7 +34,9 @@ app = command_app()
 def demo(  # noqa: PLR0913 - a command's options
     network: Annotated[
         NetworkName,
-        typer.Argument(help="The simulated network: sixteen receivers around Torino, or seven in north-west Italy."),
+        typer.Argument(
+            description="The simulated network: sixteen receivers around Torino, or seven in north-west Italy."
+        ),
     ] = NetworkName.TORINO,
     *,
     local: Annotated[bool, option("--local", "Locate in this process, without any server.")] = False,
@@ -42,18 +44,18 @@ def demo(  # noqa: PLR0913 - a command's options
         Path | None,
         typer.Option(
             metavar="FILE.onnx",
-            help=(
+            description=(
                 "An ONNX model file with its contract. Default: the demo's own model for torino, and the built-in "
                 "model for northwest."
             ),
         ),
     ] = None,
-    echoes: Annotated[bool, typer.Option(metavar="", help="Simulate multipath at each receiver.")] = True,
-    jobs: Annotated[int, typer.Option(min=1, max=10_000, metavar="N", help="Number of transmitters.")] = 60,
+    echoes: Annotated[bool, typer.Option(metavar="", description="Simulate multipath at each receiver.")] = True,
+    jobs: Annotated[int, typer.Option(ge=1, le=10_000, metavar="N", description="Number of transmitters.")] = 60,
     seed: Annotated[
-        int, typer.Option(min=0, metavar="N", help="Random seed. The same seed gives the same scenes.")
+        int, typer.Option(ge=0, metavar="N", description="Random seed. The same seed gives the same scenes.")
     ] = 1,
-    out: Annotated[Path, typer.Option(metavar="FOLDER", help="Folder for the GeoJSON file and the map.")] = Path(
+    out: Annotated[Path, typer.Option(metavar="FOLDER", description="Folder for the GeoJSON file and the map.")] = Path(
         "out/demo"
     ),
 ) -> None:

@@ -99,8 +99,8 @@ def follow_command(
     session: Annotated[
         str | None, p.broker("--session ID", "Show only the fixes and failures with this session id.")
     ] = None,
-    count: Annotated[int | None, _flow("--count N", "Exit after this many results.", min=1)] = None,
-    timeout: Annotated[float | None, _flow("--timeout SECONDS", "Exit after this time.", min=0.1)] = None,
+    count: Annotated[int | None, _flow("--count N", "Exit after this many results.", ge=1)] = None,
+    timeout: Annotated[float | None, _flow("--timeout SECONDS", "Exit after this time.", ge=0.1)] = None,
     output: OutputOptions,
 ) -> None:
     """Print live results."""

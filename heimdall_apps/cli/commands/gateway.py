@@ -40,7 +40,7 @@ Host = Annotated[
 ]
 Port = Annotated[
     int,
-    option("--port PORT", "Port to listen on; 0 = any free port.", envvar="HEIMDALL_GATEWAY_PORT", min=0, max=65535),
+    option("--port PORT", "Port to listen on; 0 = any free port.", envvar="HEIMDALL_GATEWAY_PORT", ge=0, le=65535),
 ]
 TokensFile = Annotated[
     Path | None,
@@ -73,8 +73,8 @@ Timeout = Annotated[
         "--timeout SECONDS",
         "Time limit for a worker's reply, in seconds.",
         envvar="HEIMDALL_GATEWAY_TIMEOUT_S",
-        min=1,
-        max=60,
+        ge=1,
+        le=60,
     ),
 ]
 MaxBody = Annotated[
@@ -83,8 +83,8 @@ MaxBody = Annotated[
         "--max-body-bytes BYTES",
         "Maximum size of a request, in bytes.",
         envvar="HEIMDALL_GATEWAY_MAX_BODY_BYTES",
-        min=1024,
-        max=MAX_BODY_BYTES,
+        ge=1024,
+        le=MAX_BODY_BYTES,
     ),
 ]
 MaxConnections = Annotated[
@@ -93,7 +93,7 @@ MaxConnections = Annotated[
         "--max-connections N",
         "Maximum number of connections; idle ones are closed to make room.",
         envvar="HEIMDALL_GATEWAY_MAX_CONNECTIONS",
-        min=10,
+        ge=10,
     ),
 ]
 ReceiveTimeout = Annotated[
@@ -102,7 +102,7 @@ ReceiveTimeout = Annotated[
         "--receive-timeout SECONDS",
         "Seconds within which a request, or a further 16 KiB of its body (more above 1 MiB), must arrive.",
         envvar="HEIMDALL_GATEWAY_RECEIVE_TIMEOUT_S",
-        min=0.5,
+        ge=0.5,
     ),
 ]
 KeepAlive = Annotated[
@@ -111,7 +111,7 @@ KeepAlive = Annotated[
         "--keep-alive SECONDS",
         "Seconds that an idle connection stays open. Set it above your load balancer's idle timeout.",
         envvar="HEIMDALL_GATEWAY_KEEP_ALIVE_S",
-        min=1,
+        ge=1,
     ),
 ]
 app = command_app()

@@ -71,7 +71,7 @@ Files = Annotated[
     list[str] | None,
     typer.Argument(
         metavar="FILE",
-        help=(
+        description=(
             "Recordings: WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ, or any format that `heimdall formats` lists. "
             f"Use - for raw IQ from standard input. To locate many, give {DATASET_HELP}."
         ),
@@ -84,18 +84,18 @@ class PartOptions:
     """The options that select which parts of the recordings to locate, and how to send them as jobs."""
 
     capture: Annotated[
-        int | None, p.part("--capture N", "Which capture to locate, by its index, if the recording has several.", min=0)
+        int | None, p.part("--capture N", "Which capture to locate, by its index, if the recording has several.", ge=0)
     ] = None
     each_capture: Annotated[bool, p.part("--each-capture", "Locate every capture, not only the longest.")] = False
     start: Annotated[
-        float, p.part("--start SECONDS", "Skip this many seconds at the start of the recording.", min=0)
+        float, p.part("--start SECONDS", "Skip this many seconds at the start of the recording.", ge=0)
     ] = 0.0
     duration: Annotated[float | None, p.part("--duration SECONDS", "Use only this many seconds of the recording.")] = (
         None
     )
     samples: Annotated[
         int | None,
-        p.part("--samples N", "Use only this many samples per channel. An alternative to --duration.", min=1),
+        p.part("--samples N", "Use only this many samples per channel. An alternative to --duration.", ge=1),
     ] = None
     resample: p.Resample = None
     ci16: p.Compact = False
@@ -122,7 +122,7 @@ class WatchOptions:
         ),
     ] = False
     wait: Annotated[
-        float, _watching("--wait SECONDS", "With --watch: seconds to wait for the files of missing receivers.", min=0)
+        float, _watching("--wait SECONDS", "With --watch: seconds to wait for the files of missing receivers.", ge=0)
     ] = WAIT_S
     journal: Annotated[
         Path | None,

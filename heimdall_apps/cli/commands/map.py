@@ -36,11 +36,11 @@ Redis = Annotated[
     ),
 ]
 Host = Annotated[str, option("--host HOST", "Address to listen on.")]
-Port = Annotated[int, option("--port PORT", "Port to listen on; 0 = any free port.", min=0, max=65535)]
-Keep = Annotated[int, option("--keep N", "Number of fixes to keep per session.", min=1, max=2000)]
+Port = Annotated[int, option("--port PORT", "Port to listen on; 0 = any free port.", ge=0, le=65535)]
+Keep = Annotated[int, option("--keep N", "Number of fixes to keep per session.", ge=1, le=2000)]
 Forget = Annotated[
     float,
-    option("--forget SECONDS", "Remove sessions, receivers and errors from the map once they are this old.", min=1),
+    option("--forget SECONDS", "Remove sessions, receivers and errors from the map once they are this old.", ge=1),
 ]
 TileUrl = Annotated[
     str,

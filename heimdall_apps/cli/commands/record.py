@@ -40,13 +40,13 @@ Kiwis = Annotated[
 Frequency = Annotated[str, option("--freq FREQ", "Centre frequency: 77.5k, 9.996M.")]
 Out = Annotated[Path, option("--out FOLDER", "Folder for the WAV files and receivers.csv.")]
 # A file's name has whole seconds, and a round is held in memory: 24 MB per receiver at most.
-Duration = Annotated[int, option("--duration SECONDS", "Length of each file.", min=1, max=300)]
+Duration = Annotated[int, option("--duration SECONDS", "Length of each file.", ge=1, le=300)]
 Repeat = Annotated[
     int,
     option(
         "--repeat N",
         "Number of consecutive files to record from each receiver, for example for `heimdall locate --watch`.",
-        min=1,
+        ge=1,
     ),
 ]
 Ident = Annotated[str, option("--ident TEXT", "The user name that the receivers display, such as your call sign.")]

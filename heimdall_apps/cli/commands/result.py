@@ -40,7 +40,7 @@ class ListingOptions:
     model_version: Annotated[
         str | None, _listing("--model-version VERSION", "Only the results that this version has given.")
     ] = None
-    limit: Annotated[int, _listing("--limit N", "Maximum number of results.", min=1)] = DEFAULT_LIMIT
+    limit: Annotated[int, _listing("--limit N", "Maximum number of results.", ge=1)] = DEFAULT_LIMIT
 
 
 app = command_app()
@@ -55,10 +55,10 @@ app = command_app()
 )
 @grouped
 def result(
-    jobs: Annotated[list[str] | None, typer.Argument(metavar="JOB", help="Job ids.")] = None,
+    jobs: Annotated[list[str] | None, typer.Argument(metavar="JOB", description="Job ids.")] = None,
     *,
     redis: p.RedisUrl = p.DEFAULT_REDIS_URL,
-    wait: Annotated[float, p.broker("--wait SECONDS", "Time to wait for outcomes.", min=0)] = 0.0,
+    wait: Annotated[float, p.broker("--wait SECONDS", "Time to wait for outcomes.", ge=0)] = 0.0,
     listing: ListingOptions,
     output: OutputOptions,
 ) -> None:

@@ -56,7 +56,7 @@ Model = Annotated[
     str | None,
     typer.Option(
         metavar="FILE.onnx",
-        help=(
+        description=(
             "The model to put into production: an .onnx file, or `builtin`. Default: the same model as last time, or "
             "the built-in one on the first run."
         ),
@@ -82,7 +82,7 @@ Servers = Annotated[
     Source | None,
     typer.Option(
         metavar="installed|containers|conda-forge",
-        help=(
+        description=(
             "Where RabbitMQ and Redis come from. Default: the same source as last time, or the first one that is "
             "available."
         ),

@@ -58,7 +58,7 @@ class FileOptions:
     freq: Annotated[str | None, _raw("--freq FREQ", "Centre frequency: 433.92M.")] = None
     datatype: Annotated[str | None, _raw("--datatype TYPE", "cf32_le, ci16_le, cu8, …; default: by suffix.")] = None
     channels: Annotated[
-        int | None, _raw("--channels N", "Number of interleaved channels; default: one per receiver.", min=1)
+        int | None, _raw("--channels N", "Number of interleaved channels; default: one per receiver.", ge=1)
     ] = None
     time: Annotated[
         str | None, _raw("--time TIME", "Time of the first sample, such as 2026-01-01T12:00:00.123456789Z.")
@@ -68,8 +68,8 @@ class FileOptions:
         _raw(
             "--bits N",
             "Number of significant bits in integer samples, such as 12 for sc16_q11. Default: all.",
-            min=2,
-            max=32,
+            ge=2,
+            le=32,
         ),
     ] = None
     verify: Annotated[

@@ -45,9 +45,7 @@ class OutputOptions:
     geojson_seq: Annotated[bool, p.output("--geojson-seq", "Print a GeoJSON text sequence (RFC 8142).")] = False
     json: p.AsJson = False
     cot: Annotated[bool, p.output("--cot", "Print Cursor on Target XML.")] = False
-    stale: Annotated[float, p.output("--stale SECONDS", "Lifetime of Cursor on Target events.", min=1)] = (
-        DEFAULT_STALE_S
-    )
+    stale: Annotated[float, p.output("--stale SECONDS", "Lifetime of Cursor on Target events.", ge=1)] = DEFAULT_STALE_S
     tracks: Annotated[
         bool, p.output("--tracks", "Add the track of each source: smoothed position, speed and course.")
     ] = False
@@ -56,8 +54,8 @@ class OutputOptions:
         p.output(
             "--shared-error SHARE",
             "With --tracks: the fraction of a fix's error variance that consecutive fixes have in common, from 0 to 1.",
-            min=0,
-            max=1,
+            ge=0,
+            le=1,
         ),
     ] = 0.5
     verbose: p.Verbose = False

@@ -16,7 +16,7 @@ def panel(title: str | None) -> Callable[..., Any]:
     def declare(usage: str, words: str, **more: Any) -> Any:
         names = [word for word in usage.split() if word.startswith("-")]
         metavar = next((word for word in usage.split() if word not in names), "")
-        return typer.Option(*names, help=words, metavar=metavar, rich_help_panel=title, **more)
+        return typer.Option(*names, description=words, metavar=metavar, rich_help_panel=title, **more)
 
     return declare
 
@@ -76,7 +76,7 @@ JobPriority = Annotated[
         "Urgent jobs overtake normal ones. Default: urgent if `locate` sends a single job, otherwise normal.",
     ),
 ]
-Timeout = Annotated[float, broker("--timeout SECONDS", "Time limit per job, in seconds.", min=0.1)]
+Timeout = Annotated[float, broker("--timeout SECONDS", "Time limit per job, in seconds.", ge=0.1)]
 JobId = Annotated[
     str | None,
     broker("--job-id ID", "The job's id. Sending the same input with the same id again returns the stored outcome."),

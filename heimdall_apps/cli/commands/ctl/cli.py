@@ -36,7 +36,7 @@ Force = Annotated[
 
 app = command_app(
     name="ctl",
-    help="Choose which model versions the workers serve, and send commands to them.",
+    description="Choose which model versions the workers serve, and send commands to them.",
     no_args_is_help=True,
     epilog=(
         "Exit codes: 0 all workers are in the requested state; 1 the registry or a worker refuses, or some workers "

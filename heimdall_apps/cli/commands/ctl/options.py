@@ -49,10 +49,10 @@ def shown_uri(uri: str) -> str:
 
 
 Version = Annotated[
-    str, typer.Argument(metavar="VERSION", callback=check_version, help="Version number in the registry.")
+    str, typer.Argument(metavar="VERSION", callback=check_version, description="Version number in the registry.")
 ]
 OptionalVersion = Annotated[
-    str | None, typer.Argument(metavar="VERSION", callback=check_version, help="Version number in the registry.")
+    str | None, typer.Argument(metavar="VERSION", callback=check_version, description="Version number in the registry.")
 ]
 Weight = Annotated[
     float | None,
@@ -96,7 +96,7 @@ Name = Annotated[
     str, _registry("--name NAME", "Name of the registered model.", envvar=NAME_VARIABLES, callback=check_name)
 ]
 Timeout = Annotated[
-    float, option("--timeout SECONDS", "How long to wait for the workers' replies, in seconds.", min=0.1)
+    float, option("--timeout SECONDS", "How long to wait for the workers' replies, in seconds.", ge=0.1)
 ]
 AsJson = Annotated[bool, option("--json", "Print one JSON object.")]
 

@@ -25,7 +25,7 @@ from worker.runtime.errors import Unavailable
 
 app = command_app(
     name="dead",
-    help="Inspect, replay or drop failed jobs.",
+    description="Inspect, replay or drop failed jobs.",
     no_args_is_help=True,
     epilog=(
         "Exit codes: 0 done; 1 no such dead letter or model version, or some dead letters stayed in the queue; 2 "

@@ -26,8 +26,8 @@ _which = panel("Which dead letters")
 _LOOK_AGAIN_S: Final = 0.05
 
 
-Job = Annotated[str, typer.Argument(metavar="JOB", help="Job id.")]
-Jobs = Annotated[list[str] | None, typer.Argument(metavar="JOB", help="Job ids.")]
+Job = Annotated[str, typer.Argument(metavar="JOB", description="Job id.")]
+Jobs = Annotated[list[str] | None, typer.Argument(metavar="JOB", description="Job ids.")]
 Codes = Annotated[
     list[str] | None,
     _which("--code CODE", "Select the dead letters with this error code. Repeatable."),
@@ -48,7 +48,7 @@ Since = Annotated[
     ),
 ]
 All = Annotated[bool, _which("--all", "All dead letters.")]
-Limit = Annotated[int, _which("--limit N", "Use at most this many dead letters, starting with the oldest.", min=1)]
+Limit = Annotated[int, _which("--limit N", "Use at most this many dead letters, starting with the oldest.", ge=1)]
 RedisUrl = Annotated[
     str, option("--redis-url URL", "URL of the Redis that holds the stored outcomes.", envvar="HEIMDALL_REDIS_URL")
 ]
@@ -64,7 +64,7 @@ RoutingKey = Annotated[
 ]
 Yes = Annotated[bool, option("--yes -y", "Do not ask for confirmation.")]
 Body = Annotated[str | None, option("--body FILE", "Write the job's body to a new FILE. Use - for standard output.")]
-TimeLimit = Annotated[float, option("--timeout SECONDS", "CPU time limit for the job, in seconds.", min=1.0)]
+TimeLimit = Annotated[float, option("--timeout SECONDS", "CPU time limit for the job, in seconds.", ge=1.0)]
 TryVersion = Annotated[
     str | None,
     option("--version VERSION", "Use this model version instead of the one the job failed on.", callback=check_version),

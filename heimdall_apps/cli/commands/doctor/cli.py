@@ -52,7 +52,7 @@ ManagementUrl = Annotated[
     ),
 ]
 RoutingKey = Annotated[str, option("--routing-key KEY", f"With --client: {ROUTING_KEY_HELP}")]
-Timeout = Annotated[float, option("--timeout SECONDS", "With --client: time limit for a reply, in seconds.", min=0.1)]
+Timeout = Annotated[float, option("--timeout SECONDS", "With --client: time limit for a reply, in seconds.", ge=0.1)]
 Only = Annotated[
     list[str] | None,
     option("--only PART", "Check only this component of a worker, such as redis. Repeatable."),

@@ -47,7 +47,7 @@ Datasets = Annotated[
     list[str],
     typer.Argument(
         metavar="DATASET",
-        help=f"Labelled recordings: {DATASET_HELP} with --labels. Also report.json files of earlier runs.",
+        description=f"Labelled recordings: {DATASET_HELP} with --labels. Also report.json files of earlier runs.",
     ),
 ]
 FailIf = Annotated[
@@ -55,11 +55,11 @@ FailIf = Annotated[
     option("--fail-if CONDITION", 'Exit with code 1 if this condition holds, such as "coverage90<0.8"; repeatable.'),
 ]
 Out = Annotated[Path | None, option("--out DIR", "Folder for report.json and plots, or for a comparison.")]
-Timeout = Annotated[float, option("--timeout SECONDS", "Time limit per recording, in seconds.", min=0.1)]
+Timeout = Annotated[float, option("--timeout SECONDS", "Time limit per recording, in seconds.", ge=0.1)]
 Beacons = Annotated[
     bool, option("--beacons", "Send the ground truth too, so that the workers score a canary or shadow on it.")
 ]
-Concurrency = Annotated[int, option("--concurrency N", "Number of concurrent jobs.", min=1, max=256)]
+Concurrency = Annotated[int, option("--concurrency N", "Number of concurrent jobs.", ge=1, le=256)]
 
 
 class _Reporting(NamedTuple):

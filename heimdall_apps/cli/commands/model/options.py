@@ -30,16 +30,16 @@ class Alias(StrEnum):
     NONE = "none"
 
 
-ModelArgument = Annotated[str, typer.Argument(metavar="MODEL", help=ADDRESS_HELP)]
+ModelArgument = Annotated[str, typer.Argument(metavar="MODEL", description=ADDRESS_HELP)]
 Contract = Annotated[Path | None, option("--contract FILE", CONTRACT_HELP)]
 Recordings = Annotated[
     list[Path],
     typer.Argument(
         metavar="RECORDING",
-        help="SigMF recordings, or folders of them, such as the jobs that workers save to HEIMDALL_KEEP_TO.",
+        description="SigMF recordings, or folders of them, such as the jobs that workers save to HEIMDALL_KEEP_TO.",
     ),
 ]
-MaxBatch = Annotated[int, option("--max-batch N", "Largest batch size to test.", min=1, max=1024)]
+MaxBatch = Annotated[int, option("--max-batch N", "Largest batch size to test.", ge=1, le=1024)]
 Metrics = Annotated[
     list[str] | None,
     option("--metric KEY=VALUE", "Metric to record with the version; repeatable."),
@@ -51,11 +51,9 @@ class RunOptions:
     """Limits of the child process that runs the model."""
 
     time_limit: Annotated[
-        float, option("--time-limit SECONDS", "CPU time limit for running the model, in seconds.", min=1)
+        float, option("--time-limit SECONDS", "CPU time limit for running the model, in seconds.", ge=1)
     ] = 300.0
-    memory_mib: Annotated[int, option("--memory-mib MIB", "Memory limit for running the model, in MiB.", min=256)] = (
-        4096
-    )
+    memory_mib: Annotated[int, option("--memory-mib MIB", "Memory limit for running the model, in MiB.", ge=256)] = 4096
 
     @property
     def limits(self) -> ChildLimits:

@@ -63,7 +63,7 @@ class SolverOptions:
             "--max-lag-ms.",
         ),
     ] = None
-    receivers: Annotated[int | None, option("--receivers N", "Largest number of receivers.", min=3, max=64)] = None
+    receivers: Annotated[int | None, option("--receivers N", "Largest number of receivers.", ge=3, le=64)] = None
     time_sigma_ns: Annotated[
         float | None,
         option("--time-sigma-ns NS", "Standard deviation of the clock error, for receivers that do not state one."),

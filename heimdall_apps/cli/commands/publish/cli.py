@@ -61,13 +61,13 @@ class FlowOptions:
     url: p.Url = p.DEFAULT_URL
     routing_key: p.RoutingKey = ROUTING_KEY
     ask: Annotated[
-        float, _flow("--ask SECONDS", "Time to wait for a worker's reply to the first window; 0 = do not wait.", min=0)
+        float, _flow("--ask SECONDS", "Time to wait for a worker's reply to the first window; 0 = do not wait.", ge=0)
     ] = DEFAULT_ASK_S
-    outstanding: Annotated[int, _flow("--outstanding N", "Maximum number of unconfirmed jobs.", min=1, max=1000)] = (
+    outstanding: Annotated[int, _flow("--outstanding N", "Maximum number of unconfirmed jobs.", ge=1, le=1000)] = (
         DEFAULT_OUTSTANDING
     )
     patience: Annotated[
-        float, _flow("--patience SECONDS", "How long to retry if the queue is full or the broker is down.", min=1)
+        float, _flow("--patience SECONDS", "How long to retry if the queue is full or the broker is down.", ge=1)
     ] = DEFAULT_PATIENCE_S
     realtime: Annotated[bool, _flow("--realtime", "Publish no faster than the recording.")] = False
     journal: Annotated[
@@ -86,7 +86,7 @@ class FlowOptions:
         ),
     ] = False
     wait: Annotated[
-        float, _flow("--wait SECONDS", "With --together: seconds to wait for the files of missing receivers.", min=0)
+        float, _flow("--wait SECONDS", "With --together: seconds to wait for the files of missing receivers.", ge=0)
     ] = WAIT_S
     claims: Annotated[
         str | None,
@@ -96,7 +96,7 @@ class FlowOptions:
         ),
     ] = None
     claims_above: Annotated[
-        int, _flow("--claims-above BYTES", "With --claims: put jobs above this size into the store.", min=0)
+        int, _flow("--claims-above BYTES", "With --claims: put jobs above this size into the store.", ge=0)
     ] = DEFAULT_CLAIMS_ABOVE
     json: Annotated[bool, p.output("--json", "Print each confirmed job as a line of JSON.")] = False
 
@@ -117,7 +117,7 @@ def publish(  # noqa: PLR0913 - a command's options
         list[Path],
         typer.Argument(
             metavar="FILE|FOLDER",
-            help=(
+            description=(
                 "Recordings, or folders of them: WAV, SigMF, .npy, raw IQ, or any format that `heimdall formats` lists."
             ),
         ),

@@ -38,7 +38,7 @@ Management = Annotated[
     ),
 ]
 Queue = Annotated[str, option("--queue NAME", "Name of the job queue.", envvar="HEIMDALL_QUEUE")]
-Interval = Annotated[float, option("--interval SECONDS", "Seconds between updates.", min=0.2)]
+Interval = Annotated[float, option("--interval SECONDS", "Seconds between updates.", ge=0.2)]
 Once = Annotated[bool, option("--once", "Measure for one interval, print the figures once, and exit.")]
 AsJson = Annotated[bool, option("--json", "Print each update as a line of JSON.")]
 

@@ -29,6 +29,7 @@ from heimdall.infra.redis.client import RedisClient
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.protocol.publishing import Confirm, Publication, Publisher
 from worker.amqp.session import AmqpSession
+from worker.batch.counting import JobCounter
 from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
@@ -176,8 +177,9 @@ def _pipeline(models: Models, metrics: Metrics) -> Pipeline:
         sys.exit(f"the model is at fault: {reason}")
 
     store, policy = cast(StoreConnection, EmptyStore()), AnswerPolicy("bench", events_enabled=True, stale_after_s=10.0)
-    settler = Settler(OutcomeStore(store, 3600), metrics, Performance(), policy, recent=RecentIndex(store))
-    return Pipeline(models, settler, VersionMonitor(never, never, metrics), metrics, ComputeLimits(BATCH))
+    counter = JobCounter(metrics, Performance())
+    settler = Settler(OutcomeStore(store, 3600), counter, policy, recent=RecentIndex(store))
+    return Pipeline(models, settler, VersionMonitor(never, never, metrics), counter, ComputeLimits(BATCH))
 
 
 def _version(directory: Path) -> ModelVersion:

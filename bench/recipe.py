@@ -34,7 +34,7 @@ from heimdall.inference.model.outputs import Estimate, read_outputs
 from heimdall.inference.model.session import CPU, SessionOptions
 from heimdall.inference.parsing.reading import read_json, read_sigmf
 from heimdall.inference.parsing.recording import JobDataset
-from heimdall.inference.results import LocatedJob, result_members
+from heimdall.inference.results import result_members
 from heimdall.inference.runs import Run, StepTimes, items_of
 from heimdall.numerics.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.numerics.geo.geojson import FixIdentity, feature_collections
@@ -145,7 +145,7 @@ class Recipe:
         run = Run.allocate(model, [items_of(spec, times)[0] for spec in specs])
         run.fill(range(len(jobs)))
         fixes = read_fixes(model, list(zip(specs, [item.index for item in run.items], run.compute(), strict=True)))
-        located = [LocatedJob(spec, self._model, [fix]) for spec, fix in zip(specs, fixes, strict=True)]
+        located = [(spec, self._model, [fix]) for spec, fix in zip(specs, fixes, strict=True)]
         return [_encode(members, members["timestamp"]) for members in result_members(located, _STALE_MS / 1000)]
 
     def features(self, jobs: Sequence[RawJob]) -> Tensors:

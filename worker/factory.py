@@ -1,6 +1,6 @@
 """Build the worker's components from its settings. `worker.service` starts and stops them."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -11,12 +11,11 @@ from heimdall.wire.urls import split_urls
 from worker.amqp.connect import on_next_node
 from worker.amqp.session import AmqpSession, open_session
 from worker.amqp.topology import Topology, published_routes
-from worker.batch.answers import Answer
+from worker.batch.counting import JobCounter
 from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.batch.intake import Intake
-from worker.batch.pipeline import Pipeline
+from worker.batch.pipeline import OnSettled, Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
-from worker.batch.scheduling.cost_model import RunCost
 from worker.batch.settle import AnswerPolicy, Settler
 from worker.config import Settings
 from worker.feedback.feedback import Feedback
@@ -79,14 +78,12 @@ def build_pipeline(  # noqa: PLR0913, PLR0917 - one argument per collaborator
     store: StoreConnection,
     settler: Settler,
     monitor: VersionMonitor,
-    metrics: Metrics,
-    on_settled: Callable[[Sequence[Answer]], None] = lambda _: None,
-    on_run: Callable[[RunCost], None] = lambda _: None,
+    counter: JobCounter,
+    on_settled: OnSettled,
 ) -> Pipeline:
     """Build the pipeline that runs micro-batches, with a cache of raw model outputs if enabled."""
     cache = OutputCache(store, settings.cache_ttl_s) if settings.cache_enabled else None
-    limits = compute_limits(settings)
-    return Pipeline(models, settler, monitor, metrics, limits, cache=cache, on_settled=on_settled, on_run=on_run)
+    return Pipeline(models, settler, monitor, counter, compute_limits(settings), cache=cache, on_settled=on_settled)
 
 
 def build_feedback(  # noqa: PLR0913, PLR0917 - one argument per collaborator
@@ -101,7 +98,7 @@ def build_feedback(  # noqa: PLR0913, PLR0917 - one argument per collaborator
 ) -> Feedback:
     """Build the component that learns about versions and receivers from answered jobs, and saves such jobs."""
     evidence = EvidenceStore(store.commands, max(settings.result_ttl_s, settings.cache_ttl_s))
-    trials = Trials(models, evidence, performance, monitor.begin_to_fail)
+    trials = Trials(models, evidence, performance, monitor.begin_rollback)
     examiner = Examiner(models, evidence, trials, metrics, performance, compute_limits(settings), under_load)
     keep = KeepPolicy(settings.keep_to, settings.keep_share, settings.keep_bytes_per_day, settings.keep_memory_bytes)
     keeper = Keeper(keep, metrics) if settings.keep_to else None
@@ -145,20 +142,15 @@ def build_registry(settings: Settings, *, keep_view: bool = False) -> RegistryPr
     )
 
 
-def build_settler(  # noqa: PLR0913, PLR0917 - its parts
-    settings: Settings,
-    store: StoreConnection,
-    shares: Shares,
-    recent: RecentIndex,
-    metrics: Metrics,
-    performance: Performance,
+def build_settler(
+    settings: Settings, store: StoreConnection, shares: Shares, recent: RecentIndex, counter: JobCounter
 ) -> Settler:
     """Build the component that stores outcomes, publishes replies and acknowledges jobs."""
     policy = AnswerPolicy(
         settings.instance, settings.events_enabled, settings.stale_after_s, settings.max_outcome_bytes
     )
     outcomes = OutcomeStore(store, settings.result_ttl_s)
-    return Settler(outcomes, metrics, performance, policy, shares, recent=recent)
+    return Settler(outcomes, counter, policy, shares, recent)
 
 
 def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> Intake:

@@ -3,7 +3,7 @@
 import asyncio
 import signal
 import time
-from collections.abc import Coroutine, Iterable
+from collections.abc import Coroutine, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import Any, Final
 
@@ -15,6 +15,8 @@ from heimdall.infra.rabbitmq.watched import CLOSE_TIMEOUT_S
 from heimdall.infra.tasks import cancel_all
 from worker.amqp.broker import Broker
 from worker.amqp.session import AmqpSession
+from worker.batch.answers import Answer
+from worker.batch.counting import JobCounter
 from worker.batch.fallback.fault_check import FaultCheck
 from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.config import Settings
@@ -91,7 +93,8 @@ class Service:
         self._monitor = VersionMonitor(self._roll_back, fault_check.evidence, metrics)
         self._quotas = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
         self._recent = RecentIndex(self._store)
-        settler = build_settler(settings, self._store, self._quotas, self._recent, metrics, self._performance)
+        counter = JobCounter(metrics, self._performance)
+        settler = build_settler(settings, self._store, self._quotas, self._recent, counter)
         self._feedback = build_feedback(
             settings,
             self._models,
@@ -102,11 +105,11 @@ class Service:
             self._is_under_load,
             self._callers_wait,
         )
-        self._stragglers = watch = StragglerWatch(
-            self._store.commands, settings.model_name, settings.queue, settler, lambda: self._broker.session
+        self._stragglers = StragglerWatch(
+            self._store.commands, settings.model_name, settings.queue, lambda: self._broker.session
         )
         self._pipeline = build_pipeline(
-            settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer, watch.record
+            settings, self._models, self._store, settler, self._monitor, counter, self._on_settled
         )
         self._intake = build_intake(settings, self._pipeline, metrics)
         self._outbox, self._dead_letters = settler.outbox, settler.dead_letters
@@ -243,6 +246,11 @@ class Service:
         self._intake.drop_lost()
         self._outbox.use(session)
         self._dead_letters.use(session)
+
+    def _on_settled(self, answers: Sequence[Answer], work_s: Sequence[float]) -> None:
+        self._feedback.offer(answers)
+        for seconds in work_s:
+            self._stragglers.record(seconds)
 
     async def _roll_back(self, version: ModelVersion, reason: str) -> None:
         """Roll back a faulty version. If it is in production, pause consumption until it has been replaced."""

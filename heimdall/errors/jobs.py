@@ -229,9 +229,17 @@ class CrashesWorker(JobError):
 
 
 class InferenceFailed(JobError):
-    """The model failed on a job or batch item, or produced an invalid position."""
+    """The model failed on a job or batch item, or produced an invalid position.
+
+    Args:
+        is_canary_timeout: whether it is a canary that gave no answer within its time limit.
+    """
 
     code = ErrorCode.INFERENCE_FAILED
+
+    def __init__(self, detail: str, errors: Sequence[ProblemError] = (), *, is_canary_timeout: bool = False) -> None:
+        super().__init__(detail, errors)
+        self.is_canary_timeout = is_canary_timeout
 
 
 class InternalError(JobError):

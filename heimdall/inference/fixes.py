@@ -98,6 +98,10 @@ class LocatedItem:
     assessment: Assessment
 
 
+Results = Sequence[LocatedItem | JobError]
+"""The fix or the error of each item of one job."""
+
+
 def read_fixes(model: Model, items: Sequence[tuple[JobSpec, int, RawOutput]]) -> list[LocatedItem | JobError]:
     """Convert each item's raw model output to an assessed fix, or to the error that prevents one.
 

@@ -18,8 +18,7 @@ from heimdall.inference.fields.json_fields import (
 )
 from heimdall.inference.fields.local_positions import add_local_positions
 from heimdall.inference.fields.receivers import receiver_json
-from heimdall.inference.fixes import JobIdentity, JobSpec, LocatedItem
-from heimdall.inference.parsing.records import record
+from heimdall.inference.fixes import JobIdentity, JobSpec, LocatedItem, Results
 from heimdall.numerics.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.numerics.geo.geojson import FixIdentity, feature_collections, with_candidates
 from heimdall.numerics.geo.local_frame import LocalFrame
@@ -40,15 +39,6 @@ _WHOLE_RINGS: Final = 200
 Above this number, each outline keeps only every second vertex. Above twice this number, it keeps every fourth.
 """
 _NO_FEATURES: Final = {"type": "FeatureCollection", "features": []}
-
-
-@record
-class LocatedJob:
-    """A job with the fix or error of each of its items, and the identity of the model that produced them."""
-
-    spec: JobSpec
-    model: Mapping[str, str]
-    items: Sequence[LocatedItem | JobError]
 
 
 _Drawing = tuple[Members, FixIdentity, float, float, list[ErrorEllipse], int]
@@ -77,7 +67,7 @@ class _Deferred:
                 fix["confidence"] = confidence
 
 
-def fatal_error(items: Sequence[LocatedItem | JobError], headers: JobHeaders) -> JobError | None:
+def fatal_error(items: Results, headers: JobHeaders) -> JobError | None:
     """Return the error that fails the whole job, or None.
 
     A job fails if all its items failed, or if any failed and `continue_on_error` is off.
@@ -88,22 +78,22 @@ def fatal_error(items: Sequence[LocatedItem | JobError], headers: JobHeaders) ->
     return None
 
 
-def result_members(jobs: Sequence[LocatedJob], stale_after_s: float) -> list[Members]:
-    """Build each job's result as a dict, without timings. Pass only jobs that have no `fatal_error`."""
+def result_members(jobs: Sequence[tuple[JobSpec, Mapping[str, str], Results]], stale_after_s: float) -> list[Members]:
+    """Build each job's result as a dict, without timings.
+
+    Args:
+        jobs: each job with the identity of its model, and its results, which must have no `fatal_error`.
+    """
     now_ns = time.time_ns()
     timestamp = format_datetime_ns(now_ns)
-    deferred, results = _Deferred(), []
-    for job in jobs:
-        captured = job.spec.capture_time
-        age_ms = (now_ns - parse_datetime_ns(captured)) / _NS_PER_MS if captured else None
-        result = _about(job, timestamp, age_ms)
-        answers = [Members() for _ in job.items] if job.spec.recording.batch else [result]
-        _write_items(job, answers, deferred, stale=age_ms is not None and age_ms > stale_after_s * 1000)
-        if job.spec.recording.batch:
-            result["predictions"] = answers
-        results.append(result)
+    deferred, documents = _Deferred(), []
+    for spec, model, items in jobs:
+        age_ms = (now_ns - parse_datetime_ns(spec.capture_time)) / _NS_PER_MS if spec.capture_time else None
+        result = _about(spec, model, timestamp, age_ms)
+        _write_items(spec, items, result, deferred, stale=age_ms is not None and age_ms > stale_after_s * 1000)
+        documents.append(result)
     deferred.write()
-    return results
+    return documents
 
 
 def encode_result(members: Members, step_s: Sequence[float], total_s: float, fetch_s: float = 0.0) -> bytes:
@@ -127,7 +117,7 @@ def add_timings(members: Members, step_s: Sequence[float], total_s: float, fetch
     members["timings_ms"] = timings
 
 
-def item_at_fault(job: JobSpec, items: Sequence[LocatedItem | JobError], error: JobError) -> int | None:
+def item_at_fault(job: JobSpec, items: Results, error: JobError) -> int | None:
     """Return the index of the batch item that caused `error`, or None if the job is not a batch."""
     return next((i for i, item in enumerate(items) if item is error), None) if job.recording.batch else None
 
@@ -141,8 +131,8 @@ def problem_members(error: JobError, job: JobIdentity, item: int | None = None) 
     return problem if item is None else problem | {"sample": item}
 
 
-def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
-    spec, arrivals = job.spec, job.spec.recording.arrivals
+def _about(spec: JobSpec, model: Mapping[str, str], timestamp: str, age_ms: float | None) -> Members:
+    arrivals = spec.recording.arrivals
     about: Members = {
         "job_id": spec.job_id,
         "session_id": spec.session_id,
@@ -150,8 +140,8 @@ def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
         "capture_time": spec.capture_time or (arrivals.date if arrivals else None),
         "timestamp": timestamp,
         "age_ms": age_ms,
-        "model": job.model,
-        "model_version": job.model["version"],
+        "model": model,
+        "model_version": model["version"],
         "center_frequency_hz": spec.recording.center_frequency_hz,
         "input_digest": spec.input_digest,
         "publisher": spec.publisher,
@@ -161,12 +151,14 @@ def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
     return about
 
 
-def _write_items(job: LocatedJob, answers: Sequence[Members], deferred: _Deferred, *, stale: bool) -> None:
-    """Write each item's fix or error into the corresponding dict in `answers`."""
-    spec, confidences = job.spec, job.spec.confidences
-    rings = len(job.items) * len(confidences)
+def _write_items(spec: JobSpec, items: Results, result: Members, deferred: _Deferred, *, stale: bool) -> None:
+    """Write a job's only fix into its result. A batch job gets each item's fix or error in `predictions` instead."""
+    answers, confidences = [result], spec.confidences
+    if spec.recording.batch:
+        answers = result["predictions"] = [Members() for _ in items]
+    rings = len(items) * len(confidences)
     every = 1 if rings <= _WHOLE_RINGS else 2 if rings <= 2 * _WHOLE_RINGS else 4
-    for index, (item, answer) in enumerate(zip(job.items, answers, strict=True)):
+    for index, (item, answer) in enumerate(zip(items, answers, strict=True)):
         if isinstance(item, JobError):
             answer.update(cast("Members", item.problem(spec.job_id)))  # A failed item is a `Problem`.
         else:
@@ -177,7 +169,7 @@ def _write_items(job: LocatedJob, answers: Sequence[Members], deferred: _Deferre
             if answer["confidence"] is None:
                 deferred.unrated.append((answer, axes[:2]))
             if spec.headers.answer == "full":
-                identity = FixIdentity(spec.job_id, index, spec.session_id, spec.capture_time, job.model["version"])
+                identity = FixIdentity(spec.job_id, index, spec.session_id, spec.capture_time, result["model_version"])
                 deferred.drawings.append((answer, identity, latitude, longitude, ellipses, every))
         if spec.recording.batch:
             answer["sample"] = index

@@ -4,7 +4,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from heimdall.inference.model.model import Model
-from heimdall.inference.parsing.records import record
 from heimdall.inference.runs import Item, split
 
 _DECODED_BYTES: Final = 16
@@ -27,43 +26,30 @@ class RunLimits(NamedTuple):
     memory_bytes: int
 
 
-@record
-class PlannedRun:
-    """Items that will go through a model in a single call.
-
-    Attributes:
-        shape: shape of the features. Runs with the same model and shape can be merged, up to `capacity` items.
-    """
-
-    model: Model
-    shape: tuple[int, ...]
-    items: Sequence[Item]
-    capacity: int
-    memory_bytes: int
-
-
-def plan_runs(model: Model, items: Iterable[Item], limits: RunLimits) -> list[PlannedRun]:
-    """Divide items into runs within the limits. Those of one feature shape stay in their order."""
+def plan_runs(model: Model, items: Iterable[Item], limits: RunLimits) -> list[Sequence[Item]]:
+    """Divide items into those of each run, within the limits. Items of one feature shape stay in their order."""
     by_shape: dict[tuple[int, ...], list[Item]] = {}
     for item in items:
         by_shape.setdefault(model.plan.shape_key(item.length), []).append(item)
-    return [run for shape, alike in by_shape.items() for run in _runs_of_shape(model, shape, alike, limits)]
+    return [run for alike in by_shape.values() for run in _runs_of_one_shape(model, alike, limits)]
 
 
-def needed_bytes(model: Model, item: Item) -> int:
-    """Return the memory that an item needs if it runs alone."""
-    return _DECODED_BYTES * item.iq_count + _TENSOR_COPIES * model.plan.item_bytes(item.length)
+def needed_bytes(model: Model, items: Sequence[Item]) -> int:
+    """Return the memory that a run of these items needs."""
+    return _decoding_bytes(items) + len(items) * _tensor_bytes(model, items[0])
 
 
-def _runs_of_shape(
-    model: Model, shape: tuple[int, ...], items: Sequence[Item], limits: RunLimits
-) -> Iterator[PlannedRun]:
-    iq_counts = [item.iq_count for item in items]
-    decoding_bytes = _DECODED_BYTES * max(iq_counts)
-    tensor_bytes = _TENSOR_COPIES * model.plan.item_bytes(items[0].length)
-    fitting = (limits.memory_bytes - decoding_bytes) // max(1, tensor_bytes)
+def _runs_of_one_shape(model: Model, items: Sequence[Item], limits: RunLimits) -> Iterator[Sequence[Item]]:
+    fitting = (limits.memory_bytes - _decoding_bytes(items)) // max(1, _tensor_bytes(model, items[0]))
     capacity = max(1, min(model.contract.limited(limits.items), fitting))
-    for part in split(iq_counts, limits.iq_count):
+    for part in split([item.iq_count for item in items], limits.iq_count):
         for start in part[::capacity]:
-            run_items = items[start : min(start + capacity, part.stop)]
-            yield PlannedRun(model, shape, run_items, capacity, decoding_bytes + len(run_items) * tensor_bytes)
+            yield items[start : min(start + capacity, part.stop)]
+
+
+def _decoding_bytes(items: Sequence[Item]) -> int:
+    return _DECODED_BYTES * max([item.iq_count for item in items])
+
+
+def _tensor_bytes(model: Model, item: Item) -> int:
+    return _TENSOR_COPIES * model.plan.item_bytes(item.length)

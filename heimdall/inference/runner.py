@@ -6,56 +6,45 @@ again, until the faulty item is alone. `compute` does all that in the calling th
 """
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from heimdall.errors.jobs import InferenceFailed
 from heimdall.inference.fixes import RawOutput
-from heimdall.inference.parsing.records import record
-from heimdall.inference.run_plan import PlannedRun
+from heimdall.inference.model.model import Model
 from heimdall.inference.runs import Item, Run
 
-ItemOutputs = dict[Item, RawOutput | Exception]
-"""The model's raw output or the error of each item. Any exception other than a `JobError` is a bug."""
 
-
-@record
-class ModelCall:
-    """What one call of the model has given.
-
-    Attributes:
-        outputs: the output of each item, or the error of an item that failed alone.
-        halves: if several items failed together, the two runs to try in their place.
-    """
-
-    outputs: Mapping[Item, RawOutput | InferenceFailed]
-    seconds: float
-    has_failed: bool = False
-    halves: Sequence[Run] = ()
-
-
-def compute(planned: PlannedRun) -> ItemOutputs:
-    """Compute a run's features and run the model on them. Return an output or an error for every item."""
-    run = Run.allocate(planned.model, planned.items)
-    run.fill(range(len(run.items)))
-    outputs: ItemOutputs = dict(run.errors)
-    pending = [run.without_errors()] if run.decoded else []
+def compute(model: Model, items: Sequence[Item]) -> None:
+    """Compute the features of one run's items, and run the model on them. Every item then has its `output`."""
+    run = Run.allocate(model, items)
+    run.fill(range(len(items)))
+    pending = [run.unfinished()] if run.decoded else []
     while pending:
         part = pending.pop()
-        call = call_model(part)
-        part.add_inference_time(call.seconds)
-        outputs.update(call.outputs)
-        pending += reversed(call.halves)
-    return outputs
+        outputs, seconds = call_model(part)
+        part.add_inference_time(seconds)
+        pending += reversed(assign_or_bisect(part, outputs))
 
 
-def call_model(run: Run) -> ModelCall:
-    """Call the model once, on a run whose features have been computed."""
+def call_model(run: Run) -> tuple[list[RawOutput] | InferenceFailed, float]:
+    """Call the model once, on a run that has its features. Return the outputs or the error, and the seconds taken.
+
+    It leaves the items alone, so a caller can give up on a call that hangs in another thread.
+    """
     started = time.perf_counter()
     try:
-        outputs = run.compute()
+        return run.compute(), time.perf_counter() - started
     except RuntimeError as error:
-        seconds = time.perf_counter() - started
-        if len(run.items) == 1:
-            return ModelCall({run.items[0]: InferenceFailed(str(error))}, seconds, has_failed=True)
-        return ModelCall({}, seconds, has_failed=True, halves=run.halves())
-    return ModelCall(dict(zip(run.items, outputs, strict=True)), time.perf_counter() - started)
+        return InferenceFailed(str(error)), time.perf_counter() - started
+
+
+def assign_or_bisect(run: Run, outputs: Sequence[RawOutput] | InferenceFailed) -> list[Run]:
+    """Give the items what a call has returned. If several have failed together, return the halves to try instead."""
+    if not isinstance(outputs, InferenceFailed):
+        for item, output in zip(run.items, outputs, strict=True):
+            item.output = output
+    elif len(run.items) == 1:
+        run.items[0].output = outputs
+    else:
+        return run.halves()
+    return []

@@ -6,8 +6,6 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Final, Self
 
-import numpy as np
-
 from heimdall.errors.jobs import JobError
 from heimdall.inference.contract.document import ModelContract
 from heimdall.inference.features.receiver_rows import TOGETHER_IQ, AssignedCapture, ReceiverRows
@@ -56,6 +54,7 @@ class Item:
         index: the item's index within the job.
         length: number of IQ samples per receiver.
         iq_count: total number of IQ samples of all receivers.
+        output: the model's raw output or the error, once known. Any exception other than a `JobError` is a bug.
     """
 
     job: JobSpec
@@ -63,6 +62,7 @@ class Item:
     index: int
     length: int
     iq_count: int
+    output: RawOutput | Exception | None = None
 
 
 def items_of(job: JobSpec, times: StepTimes) -> list[Item]:
@@ -95,15 +95,13 @@ class Run:
 
     Attributes:
         tensors: the inputs in canonical axis order, with one row per item.
-        decoded: the items whose features have been computed.
-        errors: the items that failed. Any exception other than a `JobError` is a bug.
+        decoded: the items whose features have been computed. One that failed has the error as its `output`.
     """
 
     model: Model
     items: Sequence[Item]
     tensors: Tensors
     decoded: dict[Item, Decoded] = field(default_factory=dict)
-    errors: dict[Item, Exception] = field(default_factory=dict)
 
     @classmethod
     def allocate(cls, model: Model, items: Sequence[Item]) -> Self:
@@ -145,9 +143,9 @@ class Run:
         for times in self.job_times():
             times.inference += seconds
 
-    def part(self, rows: Iterable[int]) -> Run:
-        """Return an inference batch with only the given rows, whose features must already have been computed."""
-        kept = list(rows)
+    def unfinished(self) -> Run:
+        """Return the part of this batch that still needs the model, as its items have neither output nor error."""
+        kept = [row for row, item in enumerate(self.items) if item.output is None]
         if len(kept) == len(self.items):
             return self
         tensors = {name: tensor[kept] for name, tensor in self.tensors.items()}
@@ -161,32 +159,12 @@ class Run:
             for rows in (slice(middle), slice(middle, None))
         ]
 
-    def without_errors(self) -> Run:
-        """Return an inference batch with only the items whose features were computed successfully."""
-        return self.part(row for row, item in enumerate(self.items) if item in self.decoded)
-
-    @classmethod
-    def combined(cls, runs: Sequence[Self]) -> Self:
-        """Concatenate inference batches whose features have been computed.
-
-        To save memory, the tensors of the original batches become views of the combined tensors.
-        """
-        items: list[Item] = []
-        decoded: dict[Item, Decoded] = {}
-        tensors = {name: np.concatenate([run.tensors[name] for run in runs]) for name in runs[0].tensors}
-        for run in runs:
-            rows = slice(len(items), len(items) + len(run.items))
-            run.tensors = {name: tensor[rows] for name, tensor in tensors.items()}
-            items += run.items
-            decoded |= run.decoded
-        return cls(runs[0].model, items, tensors, decoded)
-
     def _decode(self, item: Item) -> AssignedCapture | None:
         started = time.perf_counter()
         try:
             assigned = self.model.item(item.job.recording, item.index)
         except Exception as error:
-            self._fail(item, error)
+            _fail(item, error)
             return None
         item.times.decode += time.perf_counter() - started
         return assigned
@@ -202,7 +180,7 @@ class Run:
             captures = [(row, self._without_outlier(row, assigned)) for row, assigned in captures]
         except Exception as error:
             if len(captures) == 1:
-                self._fail(self.items[captures[0][0]], error)
+                _fail(self.items[captures[0][0]], error)
             else:  # Find the item at fault.
                 for entry in captures:
                     self._fill([entry])
@@ -214,7 +192,7 @@ class Run:
             try:
                 refuse_if_misleading(self.model, self.tensors, row, assigned)
             except Exception as error:
-                self._fail(item, error)
+                _fail(item, error)
             else:
                 self.decoded[item] = assigned.rows, assigned.capture.clipped
 
@@ -225,5 +203,6 @@ class Run:
         self.model.plan.fill(self.tensors, row, mended)
         return mended
 
-    def _fail(self, item: Item, error: Exception) -> None:
-        self.errors[item] = error.detach_traceback() if isinstance(error, JobError) else error
+
+def _fail(item: Item, error: Exception) -> None:
+    item.output = error.detach_traceback() if isinstance(error, JobError) else error

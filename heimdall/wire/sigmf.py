@@ -175,9 +175,12 @@ class SigmfGlobal(BaseModel):
         declared = {extension.name for extension in self.extensions}
         uses = any(field is not None for field in (self.receivers, self.samples, self.transmitter, self.clocks))
         if uses and EXTENSION_NAME not in declared:
-            raise ValueError(
+            fault = (
                 'the metadata uses heimdall:* fields without declaring the extension: add core:extensions = [{"name": '
                 f'"{EXTENSION_NAME}", "version": "{EXTENSION_VERSION}", "optional": false}}]'
+            )
+            raise ValidationError.from_exception_data(  # Unlike a ValueError, it points to the field.
+                "global", [{"type": "value_error", "loc": ("core:extensions",), "input": None, "ctx": {"error": fault}}]
             )
         for extension in self.extensions:
             if not extension.optional and extension.name != EXTENSION_NAME:

@@ -1,14 +1,9 @@
 """Tests that micro-batching combines jobs into one model run and isolates jobs that fail."""
 
-import json
-from pathlib import Path
 from uuid import uuid4
 
 import pytest
 
-from bench.models import build
-from bench.recipe import RawJob, Recipe
-from bench.workloads import WORKLOADS
 from tests.support.metrics import value
 from tests.support.models import tone
 from tests.support.station import Station, publisher
@@ -44,24 +39,3 @@ async def test_eager_worker_runs_a_single_job_without_waiting_for_a_batch(own_st
     own_station.worker(HEIMDALL_MAX_WAIT_MS="600000", HEIMDALL_EAGER="true")
     async with publisher(own_station.amqp_url) as jobs:
         assert (await jobs.locate(tone(1))).code is None
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(1200)
-async def test_batches_waiting_for_a_slow_model_are_merged_into_one_run(own_station: Station, tmp_path: Path) -> None:
-    """Micro-batches queued behind a slow model are merged, and each job still gets its own position."""
-    heavy = WORKLOADS["heavy"]
-    sigmf, bodies = heavy.sigmf(), heavy.make_bodies(FULL)
-    model = build(heavy.plan, tmp_path, RawJob("golden", sigmf, bodies[0]))
-    own_station.registry.register(model, alias="production")
-    answers = Recipe(model).locate([RawJob("alone", sigmf, body) for body in bodies])
-    expected = [json.loads(answer.result)["position"] for answer in answers]
-    assert expected[1] != pytest.approx(expected[0], abs=1e-5)
-    # With a window of zero, jobs do not gather behind a running batch.
-    worker = own_station.patient_worker(HEIMDALL_CACHE_ENABLED="false", HEIMDALL_MAX_WAIT_MS="0")
-    async with publisher(own_station.amqp_url) as jobs:
-        for _ in range(8):
-            sent = [await jobs.publish(body, sigmf=json.loads(sigmf)) for body in bodies]
-            for correlation_id, position in zip(sent, expected, strict=True):
-                assert (await jobs.reply(correlation_id)).json["position"] == pytest.approx(position, abs=1e-5)
-    assert value(worker, "heimdall_onnx_runs_total") < value(worker, "heimdall_batch_size_count")

@@ -15,6 +15,7 @@ from heimdall.wire.problems import ERROR_TABLE, Disposition, ErrorCode
 from tests.fuzz.memory import PREFETCH, MemoryBroker, MemoryStore
 from tests.support.graphs import Shape, load, tone
 from tests.support.incoming_messages import sigmf_message
+from tests.support.runs import counter
 from worker.amqp import dead_letters
 from worker.amqp.flow import Flow
 from worker.batch.fallback.fault_check import FaultCheck
@@ -27,7 +28,6 @@ from worker.batch.settle import AnswerPolicy, Settler
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
-from worker.telemetry.performance import Performance
 
 MAX_BATCH = 4
 IN_FLIGHT = 3
@@ -86,9 +86,9 @@ class Settling(RuleBasedStateMachine):
         self.monitor = VersionMonitor(self._replace, check.evidence, metrics)
         self.models = Models(self.monitor.forget)
         self.models.replace(Rollout(self.fragile))
-        settler = Settler(self.store, metrics, Performance(), AnswerPolicy("w-1", True, 10.0))
+        settler = Settler(self.store, counter(metrics), AnswerPolicy("w-1", True, 10.0))
         self.dead_letters = settler.dead_letters
-        self.pipeline = Pipeline(self.models, settler, self.monitor, metrics, ComputeLimits(MAX_BATCH))
+        self.pipeline = Pipeline(self.models, settler, self.monitor, counter(metrics), ComputeLimits(MAX_BATCH))
         self.batcher = MicroBatcher(
             BatchPolicy(MAX_BATCH, 0.002, eager=True, max_in_flight=IN_FLIGHT),
             self.pipeline.run,

@@ -18,7 +18,7 @@ from heimdall.errors.jobs import Expired
 from tests.support.graphs import Shape, load, tone
 from tests.support.incoming_messages import Message, sigmf_message
 from tests.support.runs import admitted, answers_to
-from worker.batch.admission import RefusedJob
+from worker.batch.answers import error_answer
 from worker.batch.messages import event_bodies
 from worker.rollout.versions import ModelVersion
 
@@ -54,8 +54,8 @@ def _answers(version: ModelVersion, messages: list[Message]) -> list[bytes]:
         last = jobs[-1]
         if last.delivery.job_id == "late":
             late = Expired("the deadline passed 5 ms before the job was computed")
-            jobs[-1] = RefusedJob(last.delivery, last.identity, None, late)
-        outcomes = [answer.outcome for answer in answers_to(jobs)]
+            jobs[-1] = error_answer(last.delivery, last.identity, late)
+        outcomes = answers_to(jobs)
         return [body for outcome in outcomes for body in (outcome.body, *(event for _, event in event_bodies(outcome)))]
 
 

@@ -18,6 +18,7 @@ from tests.simulation.broker import ROUND_TRIP_S, Broker, Job, Session
 from tests.simulation.mix import COSTLY_SHARE, END_S, FAULTS_END_S
 from tests.simulation.virtual_time import Core, VirtualLoop
 from tests.support.graphs import load, tone
+from tests.support.runs import counter
 from worker.amqp.flow import Flow
 from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.batch.intake import Intake
@@ -28,7 +29,6 @@ from worker.jobs.claims import Claims
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
-from worker.telemetry.performance import Performance
 
 PREFETCH = 128
 _JITTER = 0.1
@@ -71,10 +71,10 @@ class _Worker:
         production, canary = self.versions
         models, metrics = Models(lambda _: None), Metrics()
         models.replace(Rollout(production, canary if mix.canary_weight else None, mix.canary_weight))
-        settler = Settler(redis, metrics, Performance(), AnswerPolicy(f"w{index}", False, math.inf))
+        settler = Settler(redis, counter(metrics), AnswerPolicy(f"w{index}", False, math.inf))
         monitor = VersionMonitor(None, None, metrics)
         limits = ComputeLimits(canary_timeout_s=_PATIENCE_S)
-        self._pipeline = Pipeline(models, settler, monitor, metrics, limits, cache=redis)
+        self._pipeline = Pipeline(models, settler, monitor, counter(metrics), limits, cache=redis)
         claims = Claims(None, max_bytes=1, memory_bytes=1, timeout_s=1)
         policy = BatchPolicy(max_wait=mix.window_s or 0.0, eager=mix.window_s is None)
         self.intake = Intake(claims, policy, self._pipeline.run, metrics, 1 << 20)

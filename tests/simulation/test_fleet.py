@@ -30,13 +30,13 @@ def test_seeds_cover_every_fault():
 def test_simulation_notices_a_canary_that_is_timed_with_the_whole_batch(monkeypatch):
     """Its batches then move to the background, so nothing limits the work that a modest caller must wait for."""
 
-    async def timing_everything(_pipeline, context, production_steps, canary_steps):
-        usual_s = 2 * context.rollout.primary.model.session.full_batch_s * len(context.deliveries) / 32
-        timer = asyncio.get_running_loop().call_later(0.05 + usual_s, context.batch.move_to_background)
-        await all_of([*production_steps, *canary_steps])
+    async def timing_everything(pipeline, other_steps, of_canary, context):
+        usual_s = 2 * context.rollout.primary.model.session.full_batch_s * len(context.job_ids) / 32
+        timer = asyncio.get_running_loop().call_later(0.05 + usual_s, context.progress.give_way)
+        await all_of([*other_steps, *(pipeline._finish(group, context) for group in of_canary)])
         timer.cancel()
 
-    monkeypatch.setattr("worker.batch.pipeline.Pipeline._beside_canary", timing_everything)
+    monkeypatch.setattr("worker.batch.pipeline.Pipeline._finish_beside", timing_everything)
     assert "modest caller" in " ".join(violations(WITH_A_CANARY))
 
 

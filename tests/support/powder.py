@@ -62,5 +62,5 @@ def scenes(rows, weak=None, loss_db=0.0):
     for present, samples, metadata in map(_received, rows):
         gains = np.where(present == weak, 10 ** (-loss_db / 20), 1.0).astype(np.float32)
         messages.append(Message(body=(samples.T * gains).tobytes(), headers={"sigmf": metadata}))
-    jobs = [answer.computed for answer in located(_version(), *messages) if answer.computed]
-    return [scene_of(job.job.spec.recording, 0, job.results[0]) for job in jobs]
+    jobs = [answer.located for answer in located(_version(), *messages) if answer.located]
+    return [scene_of(job.spec.recording, 0, job.results[0]) for job in jobs]

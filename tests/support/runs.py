@@ -3,11 +3,16 @@
 from heimdall.inference.runner import compute
 from heimdall.inference.runs import Run
 from heimdall.wire.result import LocalizationResult
-from worker.batch.admission import AdmissionRules, AdmittedJob, admit
-from worker.batch.answers import encode_answers, error_answer, read_outputs
+from worker.batch.admission import admit
+from worker.batch.answers import encode_answers
+from worker.batch.counting import JobCounter
+from worker.batch.job import Job
 from worker.batch.plan import ComputeLimits, plan
+from worker.batch.results import read_results
 from worker.jobs.delivery import read_delivery
 from worker.rollout.plan import Rollout
+from worker.telemetry.metrics import Metrics
+from worker.telemetry.performance import Performance
 
 STALE_AFTER_S = 10.0
 MAX_BATCH_SIZE = 8
@@ -18,33 +23,42 @@ def delivered(message, session=None):
     return read_delivery(session, message, 10_000_000)
 
 
-def admitted(version, *messages, caching=False):
-    """Parse and validate each job message, and return an `AdmittedJob` or a `RefusedJob` for each."""
-    return [admit(delivered(message), Rollout(version), AdmissionRules(caching)) for message in messages]
+def admitted(version, *messages):
+    """Parse and check each job message, and return its `Job`, or the `Answer` that refuses it."""
+    return [admit(delivered(message), Rollout(version)) for message in messages]
+
+
+def planned(jobs, max_batch_size=MAX_BATCH_SIZE):
+    """Divide the jobs that were not refused into groups."""
+    return plan([job for job in jobs if isinstance(job, Job)], ComputeLimits(max_batch_size))
 
 
 def filled_runs(jobs, max_batch_size=MAX_BATCH_SIZE):
-    """Group validated jobs into inference runs, and compute the model's input features for each run."""
-    groups = plan([job for job in jobs if isinstance(job, AdmittedJob)], (), ComputeLimits(max_batch_size))
-    runs = [Run.allocate(planned.model, planned.items) for group in groups for planned in group.runs]
+    """Group admitted jobs into inference runs, and compute the model's input features for each run."""
+    runs = [Run.allocate(group.version.model, items) for group in planned(jobs, max_batch_size) for items in group.runs]
     for run in runs:
         run.fill(range(len(run.items)))
     return runs
 
 
 def computed(jobs):
-    """Run the model on validated jobs, and return the jobs with their fixes."""
-    jobs, outputs = [job for job in jobs if isinstance(job, AdmittedJob)], {}
-    for group in plan(jobs, (), ComputeLimits(MAX_BATCH_SIZE)):
-        for planned in group.runs:
-            outputs |= compute(planned)
-    return read_outputs(jobs, outputs)
+    """Run the model on admitted jobs, and return them with their results."""
+    for group in planned(jobs):
+        for items in group.runs:
+            compute(group.version.model, items)
+        read_results(group)
+    return [job for job in jobs if isinstance(job, Job)]
 
 
 def answers_to(jobs):
-    """Return the worker's reply to each job. A rejected job gets an error reply."""
+    """Return the worker's answer to each job."""
     results = iter(encode_answers(computed(jobs), STALE_AFTER_S))
-    return [next(results) if isinstance(job, AdmittedJob) else error_answer(job, job.error) for job in jobs]
+    return [next(results) if isinstance(job, Job) else job for job in jobs]
+
+
+def counter(metrics=None):
+    """Return a counter of jobs."""
+    return JobCounter(metrics or Metrics(), Performance())
 
 
 def located(version, *messages):
@@ -54,4 +68,4 @@ def located(version, *messages):
 
 def result_of(version, message):
     """Process one non-batch job and return its `LocalizationResult`."""
-    return LocalizationResult.model_validate_json(located(version, message)[0].outcome.body)
+    return LocalizationResult.model_validate_json(located(version, message)[0].body)

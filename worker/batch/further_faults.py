@@ -40,8 +40,8 @@ def _sigmf_faults(contract: ModelContract, document: dict[str, Any], first: JobE
     of_receivers = list(receiver_faults(contract, receivers, with_iq=True))
     channels = len(receivers) or contract.receivers.min_present
     for field, detail in _format_faults(info, channels, uses_extension=bool(receivers or of_receivers)):
-        if field not in first.detail:
-            pointer = f"global/{field}"
+        pointer = f"global/{field}"
+        if not any(fault.pointer and fault.pointer.startswith(pointer) for fault in first.errors):
             yield MalformedMetadata(f"{pointer}: {detail}", [ProblemError(detail=detail, pointer=pointer)])
     if rate := _rate(info.get("core:sample_rate")):
         yield from rate_faults(contract, rate)

@@ -23,8 +23,7 @@ from heimdall.wire.problems import Disposition, ErrorCode, ProblemError, error_r
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.protocol.publishing import Publication
 from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY, TOO_LARGE_ROUTING_KEY
-from worker.batch.answers import Answer, EncodedOutcome, error_answer
-from worker.jobs.delivery import Delivery
+from worker.batch.answers import Answer
 from worker.jobs.reply_to import reply_publication
 
 DIAGNOSTICS_VERSION: Final = 1
@@ -62,27 +61,27 @@ A longer value is not a valid encoding, and might not fit into the AMQP property
 
 def is_dead(answer: Answer) -> bool:
     """Return whether the job must be sent to the dead-letter queue."""
-    code = answer.outcome.error
-    row = None if code is None else error_row(code, answer.outcome.reason)  # A stored code may be another release's.
+    code = answer.error
+    row = None if code is None else error_row(code, answer.reason)  # A stored code may be another release's.
     return row is not None and row.disposition is Disposition.DEAD and is_news(answer)
 
 
 def reply(answer: Answer) -> Publication | None:
     """Build the reply to a job, or return None if the job requests no reply."""
-    delivery, outcome = answer.delivery, answer.outcome
+    delivery = answer.delivery
     if delivery.reply_to is None:
         return None
-    return reply_publication(delivery.reply_to, outcome.body, outcome.content_type, delivery.message.correlation_id)
+    return reply_publication(delivery.reply_to, answer.body, answer.content_type, delivery.message.correlation_id)
 
 
 def too_large_reply(answer: Answer, limit_bytes: int) -> Publication | None:
     """Build the reply that stands in for an outcome which the broker would refuse. The outcome itself stays stored."""
     detail = (
-        f"the reply has {len(answer.outcome.body)} bytes, but the broker's max_message_size is {limit_bytes}. Look the "
+        f"the reply has {len(answer.body)} bytes, but the broker's max_message_size is {limit_bytes}. Look the "
         "outcome up in Redis by the job's id. For a smaller reply, send fewer windows per job, or ask for a compact "
         "answer"
     )
-    return reply(error_answer(answer, TooLarge(detail, [ProblemError(detail=detail, expected=limit_bytes)])))
+    return reply(answer.replaced_by(TooLarge(detail, [ProblemError(detail=detail, expected=limit_bytes)])))
 
 
 def event_publications(answer: Answer) -> list[Publication]:
@@ -93,21 +92,21 @@ def event_publications(answer: Answer) -> list[Publication]:
         return []
     return [
         Publication(events.EXCHANGE, key, body, "application/json", persistent=True)
-        for key, body in event_bodies(answer.outcome)
+        for key, body in event_bodies(answer)
     ]
 
 
-def event_bodies(outcome: EncodedOutcome) -> Iterator[tuple[str, bytes]]:
+def event_bodies(answer: Answer) -> Iterator[tuple[str, bytes]]:
     """Yield an event's routing key and body for each batch item in a job's result or error."""
     timestamp = format_datetime_ns(time.time_ns())
-    if outcome.batch:
-        yield from events.events_of_batch(orjson.loads(outcome.body), timestamp)
+    if answer.batch:
+        yield from events.events_of_batch(orjson.loads(answer.body), timestamp)
     else:
-        key = events.FAILED if outcome.error else events.COMPLETE
-        yield key, events.event_body(key, timestamp, orjson.Fragment(outcome.body))
+        key = events.FAILED if answer.error else events.COMPLETE
+        yield key, events.event_body(key, timestamp, orjson.Fragment(answer.body))
 
 
-def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Publication:
+def dead_letter(answer: Answer, batch_ids: Sequence[str], instance: str) -> Publication:
     """Build the dead letter for a failed job.
 
     It has the original body, and headers that describe the error, the job, its publisher and this worker.
@@ -115,15 +114,15 @@ def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Pub
     delivery, message = answer.delivery, answer.delivery.message
     failure_headers = {
         "heimdall-job-id": delivery.job_id or message.message_id,
-        "heimdall-code": answer.outcome.error,
-        "heimdall-problem-reason": answer.outcome.reason,
-        "heimdall-reason": answer.outcome.detail[:_MAX_REASON],
+        "heimdall-code": answer.error,
+        "heimdall-problem-reason": answer.reason,
+        "heimdall-reason": answer.detail[:_MAX_REASON],
         "heimdall-publisher": message.user_id,
         "heimdall-worker": instance,
         "heimdall-model-version": answer.version.record.version if answer.version else None,
     }
-    original, diagnostics = _headers_for_replay(message.headers), diagnostic_headers(answer, batch)
-    is_too_large = answer.outcome.error == ErrorCode.TOO_LARGE or len(message.body) > delivery.max_body_bytes
+    original, diagnostics = _headers_for_replay(message.headers), diagnostic_headers(answer, batch_ids)
+    is_too_large = answer.error == ErrorCode.TOO_LARGE or len(message.body) > delivery.max_body_bytes
     return Publication(
         exchange=DEAD,
         routing_key=TOO_LARGE_ROUTING_KEY if is_too_large else DEAD_ROUTING_KEY,
@@ -139,11 +138,9 @@ def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Pub
     )
 
 
-def diagnostic_headers(answer: Answer, batch: Sequence[Delivery]) -> dict[str, Any]:
+def diagnostic_headers(answer: Answer, batch_ids: Sequence[str]) -> dict[str, Any]:
     """Return the `heimdall-*` headers that describe how a failed job was computed."""
-    other_job_ids = [
-        delivery.job_id for delivery in batch if delivery.job_id and delivery.job_id != answer.delivery.job_id
-    ]
+    other_job_ids = [job_id for job_id in batch_ids if job_id != answer.delivery.job_id]
     model = answer.version.reference() if answer.version else {}
     headers = {
         "heimdall-diagnostics-version": DIAGNOSTICS_VERSION,
@@ -180,7 +177,7 @@ def is_news(answer: Answer) -> bool:
     A newly computed job is always announced. If the job's result or error was already in Redis, it is announced only
     for a redelivered message, because the first attempt may have been interrupted.
     """
-    return answer.outcome.fresh or answer.delivery.message.redelivered
+    return answer.fresh or answer.delivery.message.redelivered
 
 
 def _headers_for_replay(raw: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,63 +1,59 @@
 """Run a micro-batch from delivery to acknowledgement. `Pipeline._process` tells the story.
 
-Before it, `intake` checks each message's envelope, and `scheduler` decides which jobs form a `Batch`. Then:
+Before it, `intake` checks each message's envelope, and `scheduling` decides which jobs form a batch. Then:
 
-    step       input                   output            modules
-    admit      Delivery                AdmittedJob       `admission`
-    plan       AdmittedJob             JobGroup          `plan`
-    compute    JobGroup                ComputedJob       `executor`, `answers`
-    answer     ComputedJob             Answer            `answers`
-    settle     Answer                  acknowledgement   `settle`, `messages`
+    step       takes       gives                               modules
+    admit      Delivery    a Job, or the Answer of a refusal   `admission`
+    plan       Job         JobGroup                            `plan`
+    compute    JobGroup    each job's results                  `executor`, `caching`, `results`
+    answer     Job         Answer                              `answers`
+    settle     Answer      the acknowledgement                 `settle`, `messages`
 
-The sections after these steps handle the special cases: the order of groups, large jobs, a faulty production version,
-and unexpected exceptions. All about the canary is in `canary`.
+A refused job goes straight from admission to settling. A job that the canary cannot answer is handed over to
+production, and `fallback` judges whether a version must be rolled back.
 """
 
 import asyncio
 import time
-from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import structlog
 
 from heimdall.errors.jobs import CrashesWorker, JobError
 from heimdall.infra.tasks import first_of
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
-from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, job_error, refuse
-from worker.batch.answers import (
-    Answer,
-    ComputedJob,
-    encode_answers,
-    error_answer,
-    read_outputs,
-    refusal_answer,
-    stored_answer,
-)
-from worker.batch.executor import BatchOutputs, Executor
-from worker.batch.fallback.canary import Canary, CanaryFallback
+from worker.batch.admission import admit, hand_over, refuse
+from worker.batch.answers import Answer, encode_answers, stored_answer
+from worker.batch.caching import BatchCache
+from worker.batch.counting import JobCounter
+from worker.batch.executor import Executor
+from worker.batch.fallback.canary import Canary, CanaryRunner, better_attempt
 from worker.batch.fallback.version_monitor import VersionAtFault, VersionMonitor
+from worker.batch.job import Job
 from worker.batch.plan import ComputeLimits, JobGroup, plan
+from worker.batch.progress import Progress
+from worker.batch.results import read_results
 from worker.batch.scheduling.batcher import ProgressTimes
 from worker.batch.scheduling.cost_model import RunCost
 from worker.batch.scheduling.lanes import Batch
 from worker.batch.settle import Settler
 from worker.batch.threads import SMALL_BYTES, SMALL_ITEMS, LowPriority, Runner, Stage, all_of
 from worker.jobs.delivery import Delivery
+from worker.jobs.errors import job_error
 from worker.jobs.memory_budget import MemoryBudget
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models, ModelVersion
 from worker.runtime.errors import Unavailable
 from worker.store.cache import OutputCache
 from worker.telemetry import tracing
-from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)
 
 _MAX_SOLO_CRASHES: Final = 2
-"""Number of worker crashes after which a suspected poison message is rejected.
+"""Number of worker crashes after which a suspected poison message is refused.
 
 Only crashes while the job ran alone count. A single crash may be a coincidence.
 """
@@ -66,67 +62,29 @@ _LARGE_AT_ONCE: Final = 2
 
 With two, one run can compute its features while the model processes the other.
 """
+_STAGES: Final = ("features", "session", "geometry")
+
+OnSettled = Callable[[Sequence[Answer], Sequence[float]], None]
+"""Takes acknowledged answers, and for each timed run the seconds that one job took to be computed, stored and sent."""
 
 
-class _Threads:
-    """The threads that compute the features, run the model and encode the results of one priority's batches."""
-
-    def __init__(self, prefix: str, cache: OutputCache | None, metrics: Metrics) -> None:
-        self.features, self.session, self.geometry = (
-            Stage(prefix + name) for name in ("features", "session", "geometry")
-        )
-        self.executor = Executor(cache, metrics, self.features, self.session)
-
-    def close(self) -> None:
-        for stage in (self.features, self.session, self.geometry):
-            stage.close()
-
-
-class _Attempt(NamedTuple):
-    """Jobs that are to run together, and the exception that ended the last attempt if a lone job may survive it."""
-
-    deliveries: Sequence[Delivery]
-    earlier_error: JobError | None = None
-
-
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class _Context:
-    """What the steps of one attempt at a micro-batch share.
+    """What the steps of one attempt at a micro-batch work with.
 
     Attributes:
-        deliveries: the batch's jobs that this attempt is to finish.
-        batch: the scheduler's record of the batch, to which the steps report their progress.
         rollout: the model versions of this attempt. A swap affects only later ones.
-        canary: None unless the roll-out has a canary.
-        outputs: the model's raw outputs, from the cache or from ONNX runs.
-        settled: collects the answers that were sent.
-        parsing_s: the mean time that parsing a job took.
-        timed: the version whose runs tell the scheduler how fast the worker is.
+        canary_runner: runs the canary, if there is one, on its own thread and with a time limit.
+        job_ids: those of the whole batch, which its dead letters list.
     """
 
-    deliveries: Sequence[Delivery]
-    batch: Batch[Delivery]
-    threads: _Threads
     rollout: Rollout[ModelVersion]
-    canary: CanaryFallback | None
-    outputs: BatchOutputs = field(default_factory=BatchOutputs)
-    settled: list[Answer] = field(default_factory=list)
-    parsing_s: float = 0.0
-    timed: ModelVersion | None = None
-
-    def own_runner(self, version: ModelVersion) -> Runner | None:
-        """Return the thread that a version has to itself, if any."""
-        return self.canary.runner if self.canary and version is self.canary.version else None
-
-
-class _Plan(NamedTuple):
-    """A batch's jobs in groups. Each version's are answered apart, so that neither waits for the other."""
-
-    production: Sequence[JobGroup]
-    canary: Sequence[JobGroup]
-
-
-_Finish = Callable[[JobGroup], Awaitable[None]]
+    executor: Executor
+    canary_runner: CanaryRunner
+    cache: BatchCache | None
+    progress: Progress
+    spans: tracing.JobSpans
+    job_ids: Sequence[str]
 
 
 class Pipeline:
@@ -134,10 +92,8 @@ class Pipeline:
 
     Args:
         models: the model versions that serve.
-        settler: looks up stored outcomes, and settles jobs.
         cache: cache of raw outputs, or None.
-        on_settled: called with answers once they are acknowledged; must not block.
-        on_run: called with the cost of each run of ordinary jobs.
+        on_settled: whatever follows the pipeline; must not block.
     """
 
     def __init__(  # noqa: PLR0913 - one argument per collaborator
@@ -145,35 +101,32 @@ class Pipeline:
         models: Models,
         settler: Settler,
         monitor: VersionMonitor,
-        metrics: Metrics,
+        counter: JobCounter,
         limits: ComputeLimits,
         *,
         cache: OutputCache | None = None,
-        on_settled: Callable[[Sequence[Answer]], None] = lambda _: None,
-        on_run: Callable[[RunCost], None] = lambda _: None,
+        on_settled: OnSettled = lambda *_: None,
     ) -> None:
         self._models = models
         self._settler = settler
-        self._on_settled = on_settled
-        self._on_run = on_run
         self._monitor = monitor
-        self._metrics = metrics
+        self._counter = counter
+        self._metrics = metrics = counter.metrics
         self._limits = limits
-        self._rules = AdmissionRules(cache is not None, limits.max_overlap)
+        self._cache = cache
+        self._on_settled = on_settled
         self._memory = MemoryBudget(limits.memory_bytes)
-        self._normal, self._urgent = _Threads("", cache, metrics), _Threads("urgent-", cache, metrics)
-        self._canary = Canary(monitor.begin_to_fail, metrics, limits.canary_timeout_s)
-        features, session = LowPriority(self._normal.features), LowPriority(self._normal.session)
-        self._large_executor = Executor(cache, metrics, features, session)
-        self._large_geometry = LowPriority(self._normal.geometry)
+        self._canary = Canary(metrics, limits.canary_timeout_s)
+        normal, urgent = [Stage(name) for name in _STAGES], [Stage(f"urgent-{name}") for name in _STAGES]
+        self._stages = normal + urgent
+        self._normal, self._urgent = Executor(metrics, *normal), Executor(metrics, *urgent)
+        self._large = Executor(metrics, *map(LowPriority, normal))
         self._large_slots = asyncio.Semaphore(_LARGE_AT_ONCE)  # First come, first served.
 
     @property
     def steps(self) -> ProgressTimes:
         """When the batches of each kind last completed a step."""
-        return ProgressTimes(
-            self._urgent.executor.progress_at, self._normal.executor.progress_at, self._large_executor.progress_at
-        )
+        return ProgressTimes(self._urgent.progress_at, self._normal.progress_at, self._large.progress_at)
 
     def fewest_receivers(self) -> int:
         """Return how many receivers a job needs to get a fix from any version that may answer it."""
@@ -183,271 +136,244 @@ class Pipeline:
 
     def close(self) -> None:
         """Stop the threads of all pipeline stages."""
-        for stage in (self._normal, self._urgent, self._canary):
+        self._canary.close()
+        for stage in self._stages:
             stage.close()
 
-    async def run(self, deliveries: Sequence[Delivery], batch: Batch[Delivery]) -> None:
+    async def run(
+        self, deliveries: Sequence[Delivery], batch: Batch[Delivery], canary_error: JobError | None = None
+    ) -> None:
         """Run one micro-batch to completion, which takes one attempt unless something fails.
 
         Every job ends up acknowledged or requeued. If its AMQP session was lost, the broker redelivers it.
+
+        Args:
+            canary_error: what ended the last attempt at a lone job, which now bypasses the canary.
         """
-        attempts = deque([_Attempt(deliveries)])
-        while attempts:
-            attempts.extendleft(reversed(await self._attempt(attempts.popleft(), batch)))
+        while held := [delivery for delivery in deliveries if delivery.held]:
+            self._metrics.batch_size.observe(len(held))
+            try:
+                with self._models.lease() as rollout, tracing.batch(held) as spans:
+                    await self._process(held, self._context(held, batch, rollout, spans), canary_error)
+            except VersionAtFault as fault:
+                await self._wait_for_next_version(held, batch, fault)
+                continue
+            except Unavailable as error:
+                log.warning("batch.released", jobs=len(held), reason=str(error))
+                await self._settler.release(held)
+            except asyncio.CancelledError:  # A shutdown must not count as a crash of a suspected poison message.
+                await self._settler.forgive_suspects([delivery for delivery in held if delivery.open])
+                raise
+            except Exception as error:
+                may_be_canary = rollout.canary is not None and canary_error is None
+                await self._isolate_bug([each for each in held if each.open], batch, error, may_be_canary=may_be_canary)
+            return
 
-    async def _process(self, context: _Context) -> None:
+    # The story
+
+    async def _process(self, deliveries: Sequence[Delivery], context: _Context, canary_error: JobError | None) -> None:
         """Take a batch's jobs from delivery to acknowledgement."""
-        jobs, ready_answers = await self._admit(context)
-        planned = self._plan(context, jobs)
+        jobs, ready_answers, parsing_s = await self._admit(deliveries, context, canary_error)
+        groups = plan(jobs, self._limits)
+        context.progress.planned(groups, parsing_s)
 
-        async def finish(group: JobGroup) -> None:
-            computed = await self._compute(context, group)
-            answers = await self._answer(context, group, computed)
-            await self._settle(context, answers, computed)
+        # Refusals and stored outcomes come first, because computing may block the event loop.
+        steps = [self._settle(ready_answers, context)] if ready_answers else []
+        ordinary = [group for group in groups if not group.large]
+        steps += [self._finish(group, context) for group in ordinary if group.version is context.rollout.primary]
+        if of_canary := [group for group in ordinary if group.version is not context.rollout.primary]:
+            await self._finish_beside(steps, of_canary, context)
+        else:
+            await all_of(steps)
 
-        await self._finish_all(context, ready_answers, planned, finish)
+        if large := [group for group in groups if group.large]:
+            context.progress.give_way()
+            await all_of([self._finish(group, context) for group in large])
+
+    async def _finish(self, group: JobGroup, context: _Context) -> None:
+        """Compute a group's jobs, answer them, and settle them."""
+        jobs, costs = group.jobs, await self._compute(group, context)
+        if group.version is context.rollout.canary:
+            jobs = await self._repeat_failures_on_production(jobs, context)
+        context.progress.computed(group)
+
+        with tracing.stage("geometry"):
+            encode = partial(encode_answers, jobs, self._settler.policy.stale_after_s)
+            answers = await self._geometry_runner(group, context).run(encode, small=True)
+        await self._judge_versions(jobs, context)
+
+        settling = self._settle(answers, context, costs)
+        await all_of([settling, context.cache.remember(jobs)] if context.cache else [settling])
 
     # The steps
 
-    async def _admit(self, context: _Context) -> tuple[list[AdmittedJob], list[Answer]]:
-        """Parse and validate the jobs, while Redis looks for their stored outcomes.
+    async def _admit(
+        self, deliveries: Sequence[Delivery], context: _Context, canary_error: JobError | None
+    ) -> tuple[list[Job], list[Answer], float]:
+        """Parse and check the jobs, while Redis looks for their stored outcomes.
 
         Returns:
-            The jobs to compute, and ready answers for the jobs that were rejected or already have a stored outcome.
+            The jobs to compute; the answers for those that are refused or have a stored outcome; and the mean time
+            that parsing a job took.
         """
         started = time.monotonic()
-        rejections = await self._early_rejections(context)
-        lookup = asyncio.create_task(self._settler.look_up(context.deliveries))
+        refusals, crash = await self._screen(deliveries)
+        lookup = asyncio.create_task(self._settler.look_up(context.job_ids))
         try:
             await asyncio.sleep(0)  # Send the lookup now, because parsing may block the event loop.
-            parsed = await self._parse(context, rejections)
-            admitted = [job for job in parsed if isinstance(job, AdmittedJob)]
-            await context.threads.executor.recall(admitted, context.outputs)  # Fetches cached model outputs.
+            parsed, parsing_s = await self._parse(deliveries, refusals, context, crash or canary_error)
+            if context.cache:
+                await context.cache.recall_by_input([job for job in parsed if isinstance(job, Job)])
             stored = await lookup
         finally:
             lookup.cancel()
         jobs, answers = [], []
-        for job in parsed:
-            if job.delivery.job_id in stored:
-                answers.append(stored_answer(job, stored[job.delivery.job_id]))
-            elif isinstance(job, RefusedJob):
-                answers.append(refusal_answer(job))
+        for entry in parsed:
+            if entry.delivery.job_id in stored:
+                answers.append(stored_answer(entry, stored[entry.delivery.job_id]))
+            elif isinstance(entry, Answer):
+                answers.append(entry)
             else:
-                job.times.queue = started - job.delivery.received - job.delivery.fetch_s
-                jobs.append(job)
-        return jobs, answers
+                entry.times.queue = started - entry.delivery.received - entry.delivery.fetch_s
+                jobs.append(entry)
+        return jobs, answers, parsing_s
 
-    def _plan(self, context: _Context, jobs: Sequence[AdmittedJob]) -> _Plan:
-        """Divide the jobs into groups that are answered together, and what is not cached into ONNX runs."""
-        of_canary: list[AdmittedJob] = []
-        if canary := context.canary:
-            of_canary = [job for job in jobs if job.version is canary.version]
-            jobs = [job for job in jobs if job.version is not canary.version]
-        cached = context.outputs.by_item
-        planned = _Plan(plan(jobs, cached, self._limits), plan(of_canary, cached, self._limits))
-        self._report_jobs_left(context.batch, planned)
-        # Runs that share a processor slow each other, and two versions differ in speed. So only one of them is timed.
-        context.timed = context.rollout.primary if any(map(_timed_jobs, planned.production)) else context.rollout.canary
-        return planned
+    async def _screen(self, deliveries: Sequence[Delivery]) -> tuple[list[JobError | None], JobError | None]:
+        """Find the jobs that failed at intake, have expired, or crash the worker. They are refused without parsing.
 
-    async def _compute(self, context: _Context, group: JobGroup) -> list[ComputedJob]:
-        """Give each job of a group its fixes or errors. Production computes those on which the canary fails."""
-        computed = await self._run_model(context, group)
-        if context.canary:
-            computed = await context.canary.complete(computed, partial(self._compute_handed_over, context))
-        context.batch.finish_jobs(_timed_jobs(group))
-        return computed
-
-    async def _answer(self, context: _Context, group: JobGroup, computed: Sequence[ComputedJob]) -> list[Answer]:
-        """Encode each job's result or error.
-
-        Raises:
-            VersionAtFault: the errors are production's fault, so they must not be sent.
-        """
-        with tracing.stage("geometry"):
-            encode = partial(encode_answers, computed, self._settler.policy.stale_after_s)
-            answers = await self._geometry_runner(context, group).run(encode, small=True)
-        if context.canary:
-            context.canary.judge(computed)
-        await self._monitor.judge_production(computed, context.rollout)
-        return answers
-
-    async def _settle(self, context: _Context, answers: Sequence[Answer], computed: Sequence[ComputedJob] = ()) -> None:
-        """Store, send and acknowledge answers. Meanwhile, cache the model's outputs for the `computed` jobs."""
-
-        async def settle() -> None:
-            settled = await self._settler.settle(answers, context.deliveries)
-            context.settled += settled
-            self._on_settled(settled)
-
-        if computed and self._rules.caching:
-            await all_of([settle(), context.threads.executor.remember(computed, context.outputs)])
-        else:
-            await settle()
-
-    # Parts of the steps
-
-    async def _early_rejections(self, context: _Context) -> list[JobError | None]:
-        """Check which jobs must be rejected before parsing. Return an error or None for each delivery.
-
-        A delivery is rejected if it failed at intake, has expired, or has crashed the worker too often.
+        Returns:
+            An error or None for each job, and the crash if a suspect has had only one. A suspect is alone in its batch.
         """
         now_ms, overload = time.time() * 1000, self._metrics.lately_given_up.overload()
-        rejections = []
-        for delivery in context.deliveries:
+        refusals, crash = [], None
+        for delivery in deliveries:
             error = delivery.error or delivery.expiry(now_ms, overload)
             crashes = await self._settler.count_start(delivery) if error is None and delivery.suspect else 0
             if crashes >= _MAX_SOLO_CRASHES:
                 error = CrashesWorker(f"the worker process died {crashes} times while it worked on this job alone")
-            elif crashes > 0 and context.canary:  # A suspect is alone in its batch.
-                context.canary.earlier_error = CrashesWorker(
-                    "the worker process died while it worked on this job alone"
-                )
-            rejections.append(error)
-        return rejections
+            elif crashes > 0:
+                crash = CrashesWorker("the worker process died while it worked on this job alone")
+            refusals.append(error)
+        return refusals, crash
 
-    async def _parse(self, context: _Context, rejections: Sequence[JobError | None]) -> list[AdmittedJob | RefusedJob]:
-        """Parse each job that is not rejected yet, and check it against its version. Large ones go to a thread."""
-        deliveries, parsed = context.deliveries, list[AdmittedJob | RefusedJob]()
+    async def _parse(
+        self,
+        deliveries: Sequence[Delivery],
+        refusals: Sequence[JobError | None],
+        context: _Context,
+        canary_error: JobError | None,
+    ) -> tuple[list[Job | Answer], float]:
+        """Admit or refuse each job, large ones in a thread. Also return the mean time that this took."""
+        parsed: list[Job | Answer] = []
+        seconds, rollout, max_overlap = [], context.rollout, self._limits.max_overlap
 
         def parse(part: range) -> None:
             began = time.perf_counter()
             for index in part:
-                delivery, error = deliveries[index], rejections[index]
-                job = admit(delivery, context.rollout, self._rules) if error is None else refuse(delivery, error)
-                parsed.append(context.canary.hand_over_if_refused(job) if context.canary else job)
-            context.parsing_s += (time.perf_counter() - began) / len(deliveries)
+                delivery, error = deliveries[index], refusals[index]
+                parsed.append(refuse(delivery, error) if error else admit(delivery, rollout, max_overlap, canary_error))
+            seconds.append(time.perf_counter() - began)
 
         with tracing.stage("read"):
-            await context.threads.features.run_each(parse, [each.weight_bytes for each in deliveries], SMALL_BYTES)
-        return parsed
+            await context.executor.features.run_each(parse, [each.weight_bytes for each in deliveries], SMALL_BYTES)
+        return parsed, sum(seconds) / len(deliveries)
 
-    async def _run_model(self, context: _Context, group: JobGroup) -> list[ComputedJob]:
-        """Compute a group's features, run ONNX on them, and read the fixes from the outputs."""
-        executor, outputs = context.threads.executor, context.outputs
-        outputs.by_item.update(group.oversized)
+    async def _compute(self, group: JobGroup, context: _Context) -> list[RunCost]:
+        """Give a group's jobs their results: compute the features, run ONNX, and read the fixes. Return the costs."""
+        executor, version, cache, costs = context.executor, group.version, context.cache, []
+        runner = context.canary_runner if version is context.rollout.canary else None
         if group.large:
-            await self._run_large(context, group)
+            await self._run_large(group, cache, runner)
         elif group.runs:
-            async with self._memory.reserved(sum(run.memory_bytes for run in group.runs)):
-                filled = await executor.fill(group.version, group.runs, outputs)
-                context.batch.free_features_stage()
-                costs = await executor.infer(filled, outputs, context.own_runner(group.version))
-                self._report_costs(context, group.version, costs)
-                del filled  # Frees the tensors with their reservation.
-        executor.count_hits(group.jobs, outputs)
-        read = partial(read_outputs, group.jobs, outputs.by_item)
-        return await self._geometry_runner(context, group).run(read, small=True)
+            async with self._memory.reserved(sum(group.run_bytes)):
+                runs = await executor.fill(version, group.runs, cache)
+                context.progress.has_features()
+                costs = context.progress.ran(version, await executor.infer(version, runs, cache, runner))
+                del runs  # Frees the tensors with their reservation.
+        if cache:
+            cache.count_hits(group.jobs)
+        await self._geometry_runner(group, context).run(partial(read_results, group), small=True)
+        return costs
 
-    async def _compute_handed_over(self, context: _Context, jobs: Sequence[AdmittedJob]) -> list[ComputedJob]:
-        """Compute jobs that the canary has handed over to production, and that the batch's plan therefore lacks."""
-        await context.threads.executor.recall(jobs, context.outputs)
-        groups = plan(jobs, context.outputs.by_item, self._limits)
-        computed = {id(done.job): done for group in groups for done in await self._run_model(context, group)}
-        return [computed[id(job)] for job in jobs]
+    async def _judge_versions(self, jobs: Sequence[Job], context: _Context) -> None:
+        """Count each version's failures, and begin to roll back one that is faulty. The answers do not wait for that.
 
-    @staticmethod
-    def _report_jobs_left(batch: Batch[Delivery], planned: _Plan) -> None:
-        """Tell the scheduler how many jobs need computing."""
-        batch.jobs_left = sum(map(_timed_jobs, planned.production)) + sum(map(_timed_jobs, planned.canary))
-        if not batch.jobs_left:
-            batch.free_features_stage()
+        Raises:
+            VersionAtFault: production is faulty. Its errors are not sent, and `run` keeps the jobs for its successor.
+        """
+        canary = context.rollout.canary
+        if canary is not None and (reason := self._canary.judge(canary, jobs, context.canary_runner)):
+            self._monitor.begin_rollback(canary, reason)
+        await self._monitor.judge_production(jobs, context.rollout)
 
-    def _report_costs(self, context: _Context, version: ModelVersion, costs: Sequence[RunCost]) -> None:
-        """Tell the scheduler how long a version's runs have taken, with the parsing of their jobs."""
-        batch, parsing_s = context.batch, context.parsing_s
-        if version is not context.timed or not batch.is_in_flight:  # A slow canary says nothing about other jobs.
-            return
-        for cost in costs:
-            run = RunCost(cost.jobs, cost.seconds + cost.jobs * parsing_s, cost.least_each_s + parsing_s)
-            batch.record_run(run, time.monotonic())
-            self._on_run(run)
+    async def _settle(self, answers: Sequence[Answer], context: _Context, costs: Sequence[RunCost] = ()) -> None:
+        """Store, send and acknowledge answers. Then count them, and pass them on."""
+        started = time.perf_counter()
+        settled = await self._settler.settle(answers, context.job_ids)
+        round_trips_s = time.perf_counter() - started
+        self._counter.count_answers(settled)
+        context.spans.record(settled)
+        self._on_settled(settled, [cost.seconds / cost.jobs + round_trips_s for cost in costs])
 
-    # The order of groups
+    def _context(
+        self, held: Sequence[Delivery], batch: Batch[Delivery], rollout: Rollout[ModelVersion], spans: tracing.JobSpans
+    ) -> _Context:
+        return _Context(
+            rollout,
+            self._urgent if batch.is_urgent else self._normal,
+            self._canary.runner(rollout.primary),
+            None if self._cache is None else BatchCache(self._cache, self._metrics),
+            Progress(batch, rollout, self._limits.max_batch_size),
+            spans,
+            [delivery.job_id for delivery in held if delivery.job_id],
+        )
 
-    async def _finish_all(
-        self, context: _Context, ready_answers: Sequence[Answer], planned: _Plan, finish: _Finish
+    # The canary
+
+    async def _repeat_failures_on_production(self, jobs: Sequence[Job], context: _Context) -> list[Job]:
+        """Take the canary's jobs, and return for each the attempt that is to be answered."""
+        production, max_overlap = context.rollout.primary, self._limits.max_overlap
+        repeats = {job: hand_over(job, production, max_overlap) for job in jobs if job.fixes < len(job.items)}
+        admitted = [job for job in repeats.values() if job.refusal is None]
+        if context.cache:
+            await context.cache.recall_by_input(admitted)
+        for group in plan(admitted, self._limits):
+            await self._compute(group, context)
+        return [better_attempt(job, repeats[job]) if job in repeats else job for job in jobs]
+
+    async def _finish_beside(
+        self, other_steps: Sequence[Awaitable[None]], of_canary: Sequence[JobGroup], context: _Context
     ) -> None:
-        """Settle the ready answers and finish the ordinary groups, all at once. Large jobs follow in the background."""
-        # The ready answers come first, because features may block the event loop.
-        steps: list[Awaitable[None]] = [self._settle(context, ready_answers)] if ready_answers else []
-        steps += [finish(group) for group in planned.production if not group.large]
-        if planned.canary:
-            await self._beside_canary(context, steps, [finish(group) for group in planned.canary if not group.large])
-        else:
-            await all_of(steps)
-        if large := [group for group in (*planned.production, *planned.canary) if group.large]:
-            context.batch.move_to_background()
-            await all_of([finish(group) for group in large])
+        """Finish the canary's groups beside the batch's other steps. If only a slow canary is left, give way."""
+        others = asyncio.ensure_future(all_of(other_steps))
 
-    async def _beside_canary(
-        self, context: _Context, production_steps: Sequence[Awaitable[None]], canary_steps: Sequence[Awaitable[None]]
-    ) -> None:
-        """Run the steps of both versions. If only a slow canary is left, move the batch to the background."""
-        production = asyncio.ensure_future(all_of(production_steps))
-        full_batch_s = context.rollout.primary.model.session.full_batch_s
-        warm_up_s = full_batch_s * len(context.deliveries) / self._limits.max_batch_size
+        async def give_way() -> None:
+            await asyncio.wait([others])
+            await self._canary.until_slow(partial(context.progress.expected_run_s, len(context.job_ids)))
+            context.progress.give_way()
 
-        async def make_room() -> None:
-            await asyncio.wait([production])
-            await self._canary.until_slow(lambda: max(warm_up_s, context.batch.lane.in_flight_s))
-            context.batch.move_to_background()
-
-        making_room = asyncio.create_task(make_room())
+        giving_way = asyncio.create_task(give_way())
         try:
-            await all_of([production, *canary_steps])
+            await all_of([others, *(self._finish(group, context) for group in of_canary)])
         finally:
-            making_room.cancel()
+            giving_way.cancel()
 
     # Large jobs
 
-    async def _run_large(self, context: _Context, group: JobGroup) -> None:
-        """Compute a large job at low priority, as a sequence of separate inference runs.
-
-        Small jobs can be processed between these runs, and several large jobs take turns.
-        """
-        executor, outputs, runner = self._large_executor, context.outputs, context.own_runner(group.version)
-        for run in group.runs:
-            async with self._large_slots, self._memory.reserved(run.memory_bytes):
+    async def _run_large(self, group: JobGroup, cache: BatchCache | None, runner: Runner | None) -> None:
+        """Compute a large job at low priority, run by run, so that small jobs and other large ones get their turns."""
+        executor, version = self._large, group.version
+        for items, run_bytes in zip(group.runs, group.run_bytes, strict=True):
+            async with self._large_slots, self._memory.reserved(run_bytes):
                 if not any(job.delivery.held for job in group.jobs):
                     raise Unavailable("the connection to the broker was lost; the broker delivers the job again")
-                await executor.infer(await executor.fill(group.version, [run], outputs), outputs, runner)
+                await executor.infer(version, await executor.fill(version, [items], cache), cache, runner)
 
-    def _geometry_runner(self, context: _Context, group: JobGroup) -> Runner:
+    def _geometry_runner(self, group: JobGroup, context: _Context) -> Runner:
         is_small = sum([len(job.items) for job in group.jobs]) <= SMALL_ITEMS
-        return context.threads.geometry if is_small else self._large_geometry
+        return (context.executor if is_small else self._large).geometry
 
-    # Attempts and faults
-
-    async def _attempt(self, attempt: _Attempt, batch: Batch[Delivery]) -> list[_Attempt]:
-        """Process jobs once. Return the further attempts that are needed to finish them."""
-        held = [delivery for delivery in attempt.deliveries if delivery.held]
-        if not held:
-            return []
-        self._metrics.batch_size.observe(len(held))
-        may_fall_back = False
-        try:
-            with self._models.lease() as rollout:
-                canary = None
-                if rollout.canary is not None:
-                    canary = CanaryFallback(self._canary, rollout, self._rules, attempt.earlier_error)
-                    may_fall_back = attempt.earlier_error is None
-                context = _Context(held, batch, self._urgent if batch.is_urgent else self._normal, rollout, canary)
-                with tracing.batch(held, context.settled):
-                    await self._process(context)
-        except VersionAtFault as fault:
-            await self._wait_for_next_version(held, batch, fault)
-            return [_Attempt(held)]
-        except Unavailable as error:
-            log.warning("batch.released", jobs=len(held), reason=str(error))
-            await self._settler.release(held)
-        except asyncio.CancelledError:  # A shutdown must not count as a crash of a suspected poison message.
-            await self._settler.clear_suspects([delivery for delivery in held if delivery.open])
-            raise
-        except Exception as error:
-            unsettled = [delivery for delivery in held if delivery.open]
-            return await self._isolate_bug(unsettled, error, may_fall_back=may_fall_back)
-        return []
+    # Faults
 
     async def _wait_for_next_version(
         self, held: Sequence[Delivery], batch: Batch[Delivery], fault: VersionAtFault
@@ -455,34 +381,29 @@ class Pipeline:
         """Hold the jobs until the faulty model version has been replaced, or their session is lost."""
         log.warning("batch.kept", jobs=len(held), reason=str(fault))
         batch.free_features_stage()
-        await self._settler.clear_suspects(held)
+        await self._settler.forgive_suspects(held)
         lost = [session.lost.wait() for session in {delivery.session for delivery in held}]
         await first_of(self._models.replaced(fault.rollout), *lost)
 
     async def _isolate_bug(
-        self, deliveries: Sequence[Delivery], error: Exception, *, may_fall_back: bool
-    ) -> list[_Attempt]:
-        """Handle an unexpected exception, so that only the jobs that trigger it fail. Return the next attempts.
+        self, unsettled: Sequence[Delivery], batch: Batch[Delivery], error: Exception, *, may_be_canary: bool
+    ) -> None:
+        """Handle an unexpected exception, so that only the jobs that trigger it fail.
 
-        Several jobs are run again, each alone. A lone job gets one more attempt, on production, if `may_fall_back`.
+        Several jobs are run again, each alone. A lone job gets one more attempt, on production, if `may_be_canary`.
         """
-        if len(deliveries) > 1:
-            log.error("batch.internal_error", jobs=len(deliveries), exc_info=error)
-            return [_Attempt([delivery]) for delivery in deliveries]
-        if not deliveries:
-            return []
-        if may_fall_back:
-            await self._settler.clear_suspects(deliveries)
-            return [_Attempt(deliveries, job_error(error, deliveries[0]))]
-        job = refuse(deliveries[0], job_error(error, deliveries[0]))
-        try:
-            await self._settler.settle([error_answer(job, job.error)], deliveries)
-        except Exception as settle_error:
-            log.exception("batch.released", jobs=1, reason=str(settle_error))
-            await self._settler.release(deliveries)
-        return []
-
-
-def _timed_jobs(group: JobGroup) -> int:
-    """Return the number of jobs for which the scheduler must allow time. Cached ones need none; large ones give way."""
-    return len(group.jobs) if group.runs and not group.large else 0
+        if len(unsettled) > 1:
+            log.error("batch.internal_error", jobs=len(unsettled), exc_info=error)
+            error.__traceback__ = None  # Its frames hold the features of the whole batch.
+            for delivery in unsettled:
+                await self.run([delivery], batch)
+        elif unsettled and may_be_canary:
+            await self._settler.forgive_suspects(unsettled)
+            await self.run(unsettled, batch, job_error(error, unsettled[0]))
+        elif unsettled:
+            answer = refuse(unsettled[0], job_error(error, unsettled[0]))
+            try:
+                self._counter.count_answers(await self._settler.settle([answer], ()))
+            except Exception as settle_error:
+                log.exception("batch.released", jobs=1, reason=str(settle_error))
+                await self._settler.release(unsettled)

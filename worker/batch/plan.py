@@ -4,16 +4,16 @@ This module does no I/O.
 """
 
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
 from heimdall.errors.jobs import TooLarge
 from heimdall.inference.parsing.records import record
-from heimdall.inference.run_plan import PlannedRun, RunLimits, needed_bytes, plan_runs
+from heimdall.inference.run_plan import RunLimits, needed_bytes, plan_runs
 from heimdall.inference.runs import Item
-from worker.batch.admission import AdmittedJob
+from worker.batch.job import Job
 from worker.rollout.versions import ModelVersion
 
 TIME_SLICE_IQ: Final = 2_250_000
@@ -127,36 +127,40 @@ class JobGroup:
     """Jobs of one model version that are computed and answered together.
 
     Attributes:
-        oversized: the errors of the items that exceed the whole memory budget. These items are in no run.
+        runs: the items of each ONNX run.
+        run_bytes: the memory that each run needs.
         large: whether the work exceeds one time slice. Each run is then scheduled separately.
     """
 
     version: ModelVersion
-    jobs: Sequence[AdmittedJob]
-    runs: Sequence[PlannedRun]
-    oversized: dict[Item, TooLarge]
+    jobs: Sequence[Job]
+    runs: Sequence[Sequence[Item]]
+    run_bytes: Sequence[int]
     large: bool
 
 
-def plan(jobs: Iterable[AdmittedJob], cached: Container[Item], limits: ComputeLimits) -> list[JobGroup]:
-    """Split jobs into groups, and plan the ONNX inference runs for the batch items that are not cached.
+def plan(jobs: Iterable[Job], limits: ComputeLimits) -> list[JobGroup]:
+    """Divide jobs into groups, and the items that have no output yet into ONNX runs.
 
-    Large jobs get groups of their own, so that small jobs do not wait for them.
+    Each version and each large job gets groups of its own, so that the other jobs do not wait for it. An item that
+    exceeds the whole memory budget gets that error as its output, and is in no run.
     """
-    return [_plan_group(grouped_jobs, cached, limits) for grouped_jobs in _pack_jobs(jobs, limits.max_batch_size)]
+    by_version: dict[ModelVersion, list[Job]] = {}
+    for job in jobs:
+        by_version.setdefault(job.version, []).append(job)
+    return [_plan_group(part, limits) for alike in by_version.values() for part in _pack(alike, limits.max_batch_size)]
 
 
-def _pack_jobs(jobs: Iterable[AdmittedJob], max_items: int) -> Iterator[list[AdmittedJob]]:
-    """Group jobs so that each group has one version, and at most `max_items` items and `TIME_SLICE_IQ` IQ values.
+def _pack(jobs: Iterable[Job], max_items: int) -> Iterator[list[Job]]:
+    """Group jobs so that each group has at most `max_items` items and `TIME_SLICE_IQ` IQ values.
 
     A job that exceeds either limit forms a group by itself.
     """
-    group: list[AdmittedJob] = []
+    group: list[Job] = []
     items = iq = 0
     for job in jobs:
         job_iq = sum(map(_IQ_COUNT, job.items))
-        is_full = items + len(job.items) > max_items or iq + job_iq > TIME_SLICE_IQ
-        if group and (is_full or job.version is not group[0].version):
+        if group and (items + len(job.items) > max_items or iq + job_iq > TIME_SLICE_IQ):
             yield group
             group, items, iq = [], 0, 0
         group.append(job)
@@ -165,22 +169,23 @@ def _pack_jobs(jobs: Iterable[AdmittedJob], max_items: int) -> Iterator[list[Adm
         yield group
 
 
-def _plan_group(jobs: Sequence[AdmittedJob], cached: Container[Item], limits: ComputeLimits) -> JobGroup:
+def _plan_group(jobs: Sequence[Job], limits: ComputeLimits) -> JobGroup:
     version = jobs[0].version
-    items, oversized = [], {}
-    for item in [item for job in jobs for item in job.items if item not in cached]:
-        if (needed := needed_bytes(version.model, item)) <= limits.memory_bytes:
+    items = []
+    for item in [item for job in jobs for item in job.items if item.output is None]:
+        if (needed := needed_bytes(version.model, [item])) <= limits.memory_bytes:
             items.append(item)
         else:
-            oversized[item] = TooLarge(
+            item.output = TooLarge(
                 f"locating this recording needs {needed} bytes of memory, but this worker has only "
                 f"{limits.memory_bytes} for computation (a part of HEIMDALL_MEMORY_BUDGET_BYTES): send a shorter "
                 "recording"
             )
     runs = plan_runs(version.model, items, limits.per_run)
+    run_bytes = [needed_bytes(version.model, run) for run in runs]
     large = (
         len(items) > limits.max_batch_size
         or sum(map(_IQ_COUNT, items)) > TIME_SLICE_IQ
-        or sum(run.memory_bytes for run in runs) > limits.memory_bytes
+        or sum(run_bytes) > limits.memory_bytes
     )
-    return JobGroup(version, jobs, runs, oversized, large)
+    return JobGroup(version, jobs, runs, run_bytes, large)

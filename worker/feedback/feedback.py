@@ -8,8 +8,8 @@ from typing import Final
 import structlog
 
 from heimdall.errors import reason_of
-from worker.batch.admission import AdmittedJob
-from worker.batch.answers import Answer, ComputedJob
+from worker.batch.answers import Answer
+from worker.batch.job import Job
 from worker.feedback.keeper import Keeper
 from worker.feedback.kept import KeptJob
 from worker.feedback.receivers.health import ReceiverHealth
@@ -43,16 +43,17 @@ class Feedback:
     def offer(self, answers: Sequence[Answer]) -> None:
         """Queue finished jobs for scoring, comparing and saving, without blocking."""
         self.receivers.sampler.offer(answers)
-        beacons: list[tuple[ComputedJob, Truths]] = []
+        beacons: list[tuple[Job, Truths]] = []
         others = []
         for answer in answers:
-            truths = self._trusted_truths(answer) if answer.outcome.fresh and states_truth(answer.delivery) else ()
-            if truths and (tried := answer.computed or answer.failed):
-                beacons.append((tried, truths))
-            elif answer.computed is not None:
-                others.append(answer.computed)
-            if self.keeper is not None and answer.computed is not None:
-                _keep(self.keeper, answer.computed.job, truths, answer.outcome.body)
+            truths = self._trusted_truths(answer) if answer.fresh and states_truth(answer.delivery) else ()
+            located = answer.located
+            if truths and answer.job:
+                beacons.append((answer.job, truths))
+            elif located:
+                others.append(located)
+            if self.keeper is not None and located:
+                _keep(self.keeper, located, truths, answer.body)
         self.examiner.offer_beacons(beacons)
         rollout = self.examiner.models.current
         if rollout is not None and (rollout.canary or rollout.shadow):
@@ -73,11 +74,10 @@ class Feedback:
         if publisher is None or publisher not in self.users:
             self._ignore(publisher)
             return ()
-        tried = answer.computed or answer.failed
-        if tried is None:  # The job never reached a model, for example because it expired.
+        if answer.job is None:  # The job never reached a model, for example because it expired.
             metrics.truth_jobs.labels("no_fix").inc()
             return ()
-        if (truths := self._truths(tried.job)) and tried.error is None:
+        if (truths := self._truths(answer.job)) and answer.error is None:
             metrics.beacon_fix.labels(publisher).set_to_current_time()
         return truths
 
@@ -88,7 +88,7 @@ class Feedback:
             remedy = "the job's AMQP property user_id must name one of HEIMDALL_TRUTH_USERS"
             log.warning("truth.ignored", publisher=publisher, remedy=remedy)
 
-    def _truths(self, job: AdmittedJob) -> Truths:
+    def _truths(self, job: Job) -> Truths:
         try:
             return truths_of(job)
         except ValueError as error:
@@ -97,7 +97,7 @@ class Feedback:
             return ()
 
 
-def _keep(keeper: Keeper, job: AdmittedJob, truths: Truths, result: bytes) -> None:
+def _keep(keeper: Keeper, job: Job, truths: Truths, result: bytes) -> None:
     recording = job.spec.recording
     if recording.arrivals is None and (truths or keeper.draws()):
         rate = recording.sample_rate or job.version.model.contract.sample_rate

@@ -8,7 +8,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from worker.batch.answers import Answer, ComputedJob
+from worker.batch.answers import Answer
+from worker.batch.job import Job
 
 TIME_SHARE: Final = 0.01
 _SAVED_S: Final = 0.3
@@ -42,7 +43,7 @@ class Sampler:
     """
 
     def __init__(
-        self, measure: Callable[[ComputedJob], None], callers_wait: Callable[[], bool], clock: Callable[[], float]
+        self, measure: Callable[[Job], None], callers_wait: Callable[[], bool], clock: Callable[[], float]
     ) -> None:
         self._measure = measure
         self._callers_wait = callers_wait
@@ -51,7 +52,7 @@ class Sampler:
         self._busy_until = -math.inf
         self._due = 0.0
         """The number of jobs that are to be chosen next, with its fraction."""
-        self._put_off: deque[tuple[float, ComputedJob]] = deque()
+        self._put_off: deque[tuple[float, Job]] = deque()
         self._held_bytes = 0
         self._has_put_off = asyncio.Event()
 
@@ -66,13 +67,13 @@ class Sampler:
         if not count:
             return
         for index in sorted(random.sample(range(len(answers)), int(count))):
-            if (computed := answers[index].computed) is None:
+            if (job := answers[index].located) is None:
                 continue
             if not self._put_off and not self._is_busy():
-                self._spend_on(computed)
+                self._spend_on(job)
             elif len(self._put_off) < _HELD_JOBS and self._held_bytes < _HELD_BYTES:
-                self._put_off.append((now, computed))
-                self._held_bytes += len(computed.job.delivery.dataset)
+                self._put_off.append((now, job))
+                self._held_bytes += len(job.delivery.dataset)
                 self._has_put_off.set()
 
     async def run(self) -> None:
@@ -93,13 +94,13 @@ class Sampler:
         is_busy = self._is_busy()
         if is_busy and self._clock() < self._put_off[0][0] + _PUT_OFF_S:
             return False
-        _, computed = self._put_off.popleft()
-        self._held_bytes -= len(computed.job.delivery.dataset)
+        _, job = self._put_off.popleft()
+        self._held_bytes -= len(job.delivery.dataset)
         if self._saved_s > (_RESERVE_S if is_busy else 0.0):
-            self._spend_on(computed)
+            self._spend_on(job)
         return True
 
-    def _spend_on(self, computed: ComputedJob) -> None:
+    def _spend_on(self, job: Job) -> None:
         started = time.thread_time()
-        self._measure(computed)
+        self._measure(job)
         self._saved_s -= time.thread_time() - started

@@ -10,7 +10,7 @@ from heimdall.wire.geo import Point
 from heimdall.wire.job import JSON_CONTENT_TYPE, NO_TRUTH
 from heimdall.wire.labels import TRUTH, TRUTH_SIGMA, TRUTH_SIGMA_HEADER, Annotation
 from heimdall.wire.sigmf import SampleRange
-from worker.batch.admission import AdmittedJob
+from worker.batch.job import Job
 from worker.jobs.delivery import Delivery
 
 Truths = Sequence[Annotation]
@@ -27,7 +27,7 @@ def states_truth(delivery: Delivery) -> bool:
     return TRUTH in sigmf if isinstance(sigmf, str) else TRUTH.encode() in sigmf
 
 
-def truths_of(job: AdmittedJob) -> Truths:
+def truths_of(job: Job) -> Truths:
     """Return the ground truth of each batch item, from the job's `truth` header or else its SigMF annotations.
 
     Raises:

@@ -54,6 +54,21 @@ class TracedJob(Protocol):
         """The duration of the job's fetch and the monotonic time of its end, in seconds. None without a fetch."""
 
 
+class JobSpans:
+    """The spans of a batch's jobs, by the identity of their deliveries. There are none while tracing is disabled."""
+
+    def __init__(self, spans: Mapping[int, Any]) -> None:
+        self._spans = spans
+
+    def record(self, answers: Sequence[Any]) -> None:
+        """Note in each job's span how it was answered."""
+        for answer in answers if self._spans else ():
+            _record(answer, self._spans[id(answer.delivery)])
+
+
+_NO_SPANS: Final = nullcontext(JobSpans({}))
+
+
 class _Spans:
     """Creates the spans while tracing is enabled. `configure` builds the single instance."""
 
@@ -76,20 +91,19 @@ class _Spans:
         return span
 
     @contextmanager
-    def batch(self, jobs: Sequence[TracedJob], answers: Sequence[Any]) -> Iterator[None]:
+    def batch(self, jobs: Sequence[TracedJob]) -> Iterator[JobSpans]:
         """Open a span for each job, and a batch span that links to the job spans."""
         from opentelemetry.trace import Link  # noqa: PLC0415
 
-        spans = [self._start(job) for job in jobs]
-        links = [Link(span.get_span_context()) for span in spans]
+        spans = {id(job): self._start(job) for job in jobs}
+        links = [Link(span.get_span_context()) for span in spans.values()]
         attributes = {**self._messaging, "messaging.batch.message_count": len(jobs)}
         try:
             with self._tracer.start_as_current_span("micro-batch", links=links, attributes=attributes):
-                yield
+                yield JobSpans(spans)
         finally:
-            answered = {id(answer.delivery): answer for answer in answers}
-            for job, span in zip(jobs, spans, strict=True):
-                _end(answered.get(id(job)), span)
+            for span in spans.values():
+                span.end()
 
     def _start(self, job: TracedJob) -> Any:
         from opentelemetry.context import Context  # noqa: PLC0415
@@ -103,6 +117,7 @@ class _Spans:
             "messaging.message.id": job.job_id,
             "messaging.message.conversation_id": job.message.correlation_id,
             "messaging.message.body.size": len(job.message.body),
+            "heimdall.outcome": "kept or released",  # Until the job is answered.
         }
         span = self._tracer.start_span(
             "job",
@@ -122,18 +137,15 @@ def _unix_ns(monotonic_s: float) -> int:
     return time.time_ns() - int((time.monotonic() - monotonic_s) * NANOSECONDS)
 
 
-def _end(answer: Any, span: Any) -> None:
+def _record(answer: Any, span: Any) -> None:
     from opentelemetry.trace import StatusCode  # noqa: PLC0415
 
-    error = answer.outcome.error if answer is not None else None
-    outcome = "kept or released" if answer is None else "error" if error else "result"
-    span.set_attribute("heimdall.outcome", outcome)
-    if answer is not None and answer.version is not None:
+    span.set_attribute("heimdall.outcome", "error" if answer.error else "result")
+    if answer.version is not None:
         span.set_attribute("heimdall.model_version", answer.version.label)
-    if error is not None:
-        span.set_attribute("error.type", error)
-        span.set_status(StatusCode.ERROR, answer.outcome.detail[:_MAX_HEADER])
-    span.end()
+    if answer.error:
+        span.set_attribute("error.type", answer.error)
+        span.set_status(StatusCode.ERROR, answer.detail[:_MAX_HEADER])
 
 
 def _carrier(headers: Mapping[str, Any]) -> dict[str, str]:
@@ -146,13 +158,9 @@ def _carrier(headers: Mapping[str, Any]) -> dict[str, str]:
 _spans: _Spans | None = None
 
 
-def batch(jobs: Sequence[TracedJob], answers: Sequence[Any] = ()) -> AbstractContextManager[None]:
-    """Return a context manager that traces a micro-batch.
-
-    Inside the `with` block, the caller adds each job's answer to `answers`. The answers are recorded in the trace when
-    the block ends.
-    """
-    return _NOTHING if _spans is None else _spans.batch(jobs, answers)
+def batch(jobs: Sequence[TracedJob]) -> AbstractContextManager[JobSpans]:
+    """Trace a micro-batch and its jobs."""
+    return _NO_SPANS if _spans is None else _spans.batch(jobs)
 
 
 def stage(name: str) -> AbstractContextManager[Any]:

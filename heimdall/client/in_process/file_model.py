@@ -18,14 +18,13 @@ from heimdall.inference.model.session import SessionOptions
 from heimdall.inference.parsing.digests import digest_with
 from heimdall.inference.results import (
     STALE_AFTER_S,
-    LocatedJob,
     add_timings,
     fatal_error,
     item_at_fault,
     problem_members,
     result_members,
 )
-from heimdall.inference.run_plan import PlannedRun, RunLimits, plan_runs
+from heimdall.inference.run_plan import RunLimits, plan_runs
 from heimdall.inference.runner import compute
 from heimdall.inference.runs import Item, StepTimes, items_of
 from heimdall.inputs.job.capture import Capture
@@ -74,22 +73,18 @@ class FileModel:
         items = [item for entry in admitted if isinstance(entry, list) for item in entry]
         with using_all_cores():
             located = self._locate_all(items, progress or (lambda _: None))
-        outcomes = [self._outcome(entry, located) if isinstance(entry, list) else entry for entry in admitted]
+        outcomes = [_checked(entry, located) if isinstance(entry, list) else entry for entry in admitted]
         drawing = time.perf_counter()
-        results = result_members([outcome for outcome in outcomes if isinstance(outcome, LocatedJob)], STALE_AFTER_S)
+        sound = [outcome for outcome in outcomes if isinstance(outcome, list)]
+        results = result_members(
+            [(items[0].job, self.reference, [located[item] for item in items]) for items in sound], STALE_AFTER_S
+        )
         geometry_s, total_s = (time.perf_counter() - drawing) / max(len(results), 1), time.monotonic() - started
-        answers: list[Members | LocalizationError] = []
+        for (item, *_), members in zip(sound, results, strict=True):
+            item.times.geometry = geometry_s
+            add_timings(members, item.times.seconds, total_s)
         written = iter(results)
-        for job_items, outcome in zip(admitted, outcomes, strict=True):
-            if isinstance(outcome, LocalizationError):
-                answers.append(outcome)
-                continue
-            assert isinstance(job_items, list)
-            times, members = job_items[0].times, next(written)
-            times.geometry = geometry_s
-            add_timings(members, times.seconds, total_s)
-            answers.append(members)
-        return answers
+        return [next(written) if isinstance(outcome, list) else outcome for outcome in outcomes]
 
     def _admit(self, job: LocalJob, headers: JobHeaders) -> list[Item] | LocalizationError:
         """Read a job and check that the model accepts it. Return its items to locate, or the error."""
@@ -105,12 +100,6 @@ class FileModel:
             return _refusal(problem_members(error, spec.identity))
         return items_of(spec, StepTimes())
 
-    def _outcome(self, items: Sequence[Item], located: Located) -> LocatedJob | LocalizationError:
-        spec, fixes = items[0].job, [located[item] for item in items]
-        if (fatal := fatal_error(fixes, spec.headers)) is not None:
-            return _refusal(problem_members(fatal, spec.identity, item_at_fault(spec, fixes, fatal)))
-        return LocatedJob(spec, self.reference, fixes)
-
     def _locate_all(self, items: Sequence[Item], progress: Progress) -> Located:
         located: Located = {}
 
@@ -120,26 +109,35 @@ class FileModel:
         # Neighbours with the same number of receivers get their features in one call.
         in_order = sorted(items, key=lambda item: item.job.recording.channels)
         for planned in plan_runs(self.model, in_order, _RUN_LIMITS):
-            with reporting_progress(partial(advance, len(planned.items))):
+            with reporting_progress(partial(advance, len(planned))):
                 located.update(self._locate(planned))
             progress(len(located) / len(items))
         return located
 
-    def _locate(self, planned: PlannedRun) -> Located:
+    def _locate(self, items: Sequence[Item]) -> Located:
+        compute(self.model, items)
         errors: Located = {}
         outputs: dict[Item, RawOutput] = {}
-        for item, output in compute(planned).items():
-            if isinstance(output, RawOutput):
-                outputs[item] = output
-            elif isinstance(output, JobError):
-                errors[item] = output
-            else:
-                raise output
+        for item in items:
+            if isinstance(item.output, RawOutput):
+                outputs[item] = item.output
+            elif isinstance(item.output, JobError):
+                errors[item] = item.output
+            elif item.output is not None:
+                raise item.output
         try:
             fixes = read_fixes(self.model, [(item.job, item.index, output) for item, output in outputs.items()])
         except ValueError as error:  # A worker finds this out in its warm-up.
             raise ModelRejected(f"the model's outputs do not match its contract: {error}") from error
         return errors | dict(zip(outputs, fixes, strict=True))
+
+
+def _checked(items: list[Item], located: Located) -> list[Item] | LocalizationError:
+    """Return a job's items, or the error that fails the whole job."""
+    spec, fixes = items[0].job, [located[item] for item in items]
+    if (fatal := fatal_error(fixes, spec.headers)) is not None:
+        return _refusal(problem_members(fatal, spec.identity, item_at_fault(spec, fixes, fatal)))
+    return items
 
 
 def _refusal(problem: dict[str, object]) -> LocalizationError:

@@ -25,7 +25,6 @@ from tests.fuzz.targets.recordings import check_refusal
 from tests.support.addresses import direct_address
 from worker.amqp.session import AmqpSession
 from worker.batch.admission import refuse
-from worker.batch.answers import error_answer
 from worker.batch.messages import dead_letter, is_dead, reply
 from worker.jobs.delivery import Delivery, read_delivery
 from worker.jobs.reply_to import refuse_reply_to
@@ -96,11 +95,11 @@ def _check_settling(job: Delivery) -> None:
     if job.error is None:
         return
     check_refusal(job.error)
-    failed = error_answer(refuse(job, job.error), job.error)
+    failed = refuse(job, job.error)
     assert is_dead(failed)
     answer = reply(failed)
     assert answer is None or answer.routing_key == job.reply_to
-    letter = dead_letter(failed, [job], "w-1")
+    letter = dead_letter(failed, [], "w-1")
     assert not {"CC", "BCC"} & letter.headers.keys()
     assert len(pamqp.encode.field_table(dict(letter.headers))) < _MAX_HEADER_BYTES
 

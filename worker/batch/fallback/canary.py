@@ -1,21 +1,20 @@
-"""Compute jobs on the canary, or else on production, and roll back a canary that fails where production does not.
+"""Run the canary within a time limit, and judge whether it fails where production does not.
 
-A canary may reject a job, find no fix, raise, hang or crash the process. In each case production answers the job, and
-the canary's attempt stays attached to it. Whether the canary's fixes are right is judged in `worker.feedback`.
+A canary may refuse a job, find no fix, raise, hang or crash the process. In each case the pipeline lets production
+answer the job, which keeps the failed attempt as its `canary_attempt`. Whether the canary's fixes are right is judged
+in `worker.feedback`.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
 from heimdall.errors.jobs import CrashesWorker, InferenceFailed, JobError, NoCommonSignal, NonFiniteIq
 from heimdall.inference.fixes import LocatedItem
-from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, hand_over
-from worker.batch.answers import ComputedJob
 from worker.batch.fallback.verdict import CanaryWatch
+from worker.batch.job import Job
 from worker.batch.threads import Runner, TimeLimitedStage
-from worker.rollout.plan import Rollout
 from worker.rollout.versions import ModelVersion
 from worker.telemetry.metrics import Metrics
 
@@ -33,10 +32,6 @@ _CLEARLY_FASTER: Final = 0.25
 A job that times out on the canary is retried on the production model. The timeout counts against the canary only if the
 retry is this fast. If both models are slow, the cause may be a long recording or a busy machine.
 """
-_TIMEOUT_SETTING: Final = "(HEIMDALL_CANARY_TIMEOUT_S)"
-
-Compute = Callable[[Sequence[AdmittedJob]], Awaitable[list[ComputedJob]]]
-"""Computes jobs on the versions that admitted them, and returns them in the same order."""
 
 
 class CanaryRunner(Runner):
@@ -61,7 +56,8 @@ class CanaryRunner(Runner):
             try:
                 return await self._stage.run(work, self._limit_s)
             except TimeoutError as error:
-                self.timeout = self.timeout or InferenceFailed(f"{error} {_TIMEOUT_SETTING}")
+                detail = f"{error} (HEIMDALL_CANARY_TIMEOUT_S)"
+                self.timeout = self.timeout or InferenceFailed(detail, is_canary_timeout=True)
         raise self.timeout
 
     def excuses(self, error: JobError, production_s: float) -> bool:
@@ -73,14 +69,9 @@ class CanaryRunner(Runner):
 
 
 class Canary:
-    """What a worker keeps of its canaries from batch to batch: their thread, and their recent failures.
+    """What a worker keeps of its canaries from batch to batch: their thread, and their recent failures."""
 
-    Args:
-        fail: starts to roll back a version, for the given reason.
-    """
-
-    def __init__(self, fail: Callable[[ModelVersion, str], None], metrics: Metrics, timeout_s: float) -> None:
-        self._fail = fail
+    def __init__(self, metrics: Metrics, timeout_s: float) -> None:
         self._metrics = metrics
         self._timeout_s = timeout_s
         self.stage = TimeLimitedStage("canary")
@@ -102,90 +93,37 @@ class Canary:
         while self.stage.running_s <= _SLOW_FACTOR * expected_s() + _SLOW_MARGIN_S:  # noqa: ASYNC110
             await asyncio.sleep(_SLOW_MARGIN_S / 2)
 
-    def judge(self, version: ModelVersion, jobs: Sequence[ComputedJob], runner: CanaryRunner | None = None) -> None:
-        """Record the canary's failures in a batch. Roll the canary back if it crashed, timed out or fails too often.
+    def judge(self, version: ModelVersion, jobs: Sequence[Job], runner: CanaryRunner) -> str | None:
+        """Count the canary's failures on items that production has located. Return why to roll it back, or None.
 
-        Items that the production model cannot locate either are not counted.
+        A crash or a timeout is reason enough. Other failures must be frequent.
         """
-        handed_over = [computed for computed in jobs if computed.job.first_attempt is not None]
-        answered = [computed for computed in jobs if computed.job.version is version]
+        handed_over = [job for job in jobs if job.canary_attempt is not None]
+        answered = [job for job in jobs if job.version is version]
         errors = [
             error
-            for computed in handed_over
-            if not computed.absurd
-            for error, fix in _rescued(computed)
-            if counts_as_failure(error, computed.job.version, fix)
-            and not (runner and runner.excuses(error, computed.job.times.inference))
+            for job in handed_over
+            if not job.is_absurd
+            for error, fix in _rescued(job)
+            if counts_as_failure(error, job.version, fix) and not runner.excuses(error, job.times.inference)
         ]
         self._metrics.reruns.inc(len(handed_over))
         self._metrics.failures.labels(version.label).inc(len(errors))
-        locatable = sum(computed.fixes for computed in answered + handed_over)
+        locatable = sum(job.fixes for job in answered + handed_over)
         reason = self._watches.setdefault(version, CanaryWatch()).observe(locatable, len(errors))
         if any(isinstance(error, CrashesWorker) for error in errors):  # Counters reset on a crash, so act at once.
-            self._fail(version, "the canary crashed the worker process on a job that production then located")
-        elif runner and runner.timeout and runner.timeout in errors:
-            self._fail(version, f"{runner.timeout.detail} for a job that production then located")
-        elif reason is not None and errors:
-            last = errors[-1]
-            self._fail(version, f"{reason}; the last error was {last.reason or last.code}: {last.detail}")
+            return "the canary crashed the worker process on a job that production then located"
+        if runner.timeout and runner.timeout in errors:
+            return f"{runner.timeout.detail} for a job that production then located"
+        if reason is None or not errors:
+            return None
+        last = errors[-1]
+        return f"{reason}; the last error was {last.reason or last.code}: {last.detail}"
 
 
-class CanaryFallback:
-    """Hands the jobs of one micro-batch over to production if the canary cannot answer them.
-
-    Attributes:
-        version: the canary.
-        runner: runs it on a thread of its own.
-        earlier_error: the crash or exception that ended the last attempt at a lone job. The canary is then bypassed.
-    """
-
-    def __init__(
-        self, canary: Canary, rollout: Rollout[ModelVersion], rules: AdmissionRules, earlier_error: JobError | None
-    ) -> None:
-        assert rollout.canary is not None, "only a batch with a canary needs a fallback"
-        self._canary = canary
-        self._production = rollout.primary
-        self._rules = rules
-        self.version = rollout.canary
-        self.runner = canary.runner(rollout.primary)
-        self.earlier_error = earlier_error
-
-    def hand_over_if_refused(self, job: AdmittedJob | RefusedJob) -> AdmittedJob | RefusedJob:
-        """Admit a job to production if the canary has rejected it, or failed on it before. Return others unchanged."""
-        if job.version is not self.version:
-            return job
-        error = self.earlier_error
-        if isinstance(job, RefusedJob):
-            assert job.parsed is not None, "a version has refused it"
-            error, job = job.error, job.parsed
-        return job if error is None else self._hand_over(job, [error] * len(job.spec.recording.ranges))
-
-    async def complete(self, jobs: list[ComputedJob], compute: Compute) -> list[ComputedJob]:
-        """Repeat on production the jobs on which the canary failed. Return all jobs, repeated or not."""
-        handed_over = {
-            index: self._hand_over(computed.job, computed.results)
-            for index, computed in enumerate(jobs)
-            if computed.job.version is self.version and computed.fixes < len(computed.results)
-        }
-        repeated = iter(await compute([job for job in handed_over.values() if isinstance(job, AdmittedJob)]))
-        final = list(jobs)
-        for index, job in handed_over.items():
-            again = ComputedJob.of_refusal(job) if isinstance(job, RefusedJob) else next(repeated)
-            if _rescued(again) or jobs[index].error is not None:  # Otherwise the canary's partial result is no worse.
-                final[index] = again
-        return final
-
-    def judge(self, jobs: Sequence[ComputedJob]) -> None:
-        """Count the canary's failures among completed jobs, and roll it back if they are too many."""
-        self._canary.judge(self.version, jobs, self.runner)
-
-    def _hand_over(self, job: AdmittedJob, results: Sequence[LocatedItem | JobError]) -> AdmittedJob | RefusedJob:
-        return hand_over(job, results, self._production, self._rules)
-
-
-def is_timeout(error: JobError) -> bool:
-    """Return whether an error says that the canary's time limit has passed."""
-    return isinstance(error, InferenceFailed) and error.detail.endswith(_TIMEOUT_SETTING)
+def better_attempt(on_canary: Job, on_production: Job) -> Job:
+    """Return production's attempt at a job, unless the canary has a partial result to which it adds no fix."""
+    return on_production if on_canary.error is not None or _rescued(on_production) else on_canary
 
 
 def counts_as_failure(error: JobError, production: ModelVersion, fix: LocatedItem) -> bool:
@@ -201,9 +139,9 @@ def counts_as_failure(error: JobError, production: ModelVersion, fix: LocatedIte
     return (contract.needs_arrivals or checks_input) and "unfamiliar" not in fix.flags
 
 
-def _rescued(computed: ComputedJob) -> list[tuple[JobError, LocatedItem]]:
+def _rescued(job: Job) -> list[tuple[JobError, LocatedItem]]:
     """Return the canary's error and production's fix for each item of a job on which only the canary failed."""
-    if computed.job.first_attempt is None or computed.error is not None:
+    if job.canary_attempt is None or job.error is not None:
         return []
-    pairs = zip(computed.job.first_attempt.results, computed.results, strict=True)
+    pairs = zip(job.canary_attempt.verdicts, job.results, strict=True)
     return [(error, fix) for error, fix in pairs if isinstance(error, JobError) and not isinstance(fix, JobError)]

@@ -12,9 +12,9 @@ from heimdall.errors import ModelRejected
 from heimdall.errors.jobs import InferenceFailed
 from heimdall.inference.fixes import LocatedItem
 from heimdall.inference.model.loading import check_golden
-from worker.batch.answers import ComputedJob
 from worker.batch.fallback.recompute import locate_each
 from worker.batch.fallback.verdict import MOSTLY
+from worker.batch.job import Job
 from worker.batch.plan import ComputeLimits
 from worker.batch.threads import TimeLimitedStage
 from worker.rollout.versions import ModelVersion
@@ -41,7 +41,7 @@ class FaultCheck:
         self._load_previous = load_previous
         self._limits = limits
 
-    async def evidence(self, production: ModelVersion, failed: Sequence[ComputedJob]) -> str | None:
+    async def evidence(self, production: ModelVersion, failed: Sequence[Job]) -> str | None:
         """Describe the evidence that the production model caused these failures. Return None if there is none."""
         try:
             async with asyncio.timeout(_TIMEOUT_S):
@@ -53,7 +53,7 @@ class FaultCheck:
         log.warning("model.not_rolled_back", version=production.label, reason=finding)
         return None
 
-    async def _examine(self, production: ModelVersion, failed: Sequence[ComputedJob]) -> tuple[bool, str]:
+    async def _examine(self, production: ModelVersion, failed: Sequence[Job]) -> tuple[bool, str]:
         with closing(TimeLimitedStage("fault-check")) as stage:
             try:
                 await stage.run(partial(check_golden, production.model))

@@ -119,6 +119,12 @@ class Batch[Job]:
         """Whether it counts towards `max_in_flight`."""
         return self in self.lane.running
 
+    def expect_jobs(self, jobs: int) -> None:
+        """Record how many of its jobs need computing, now that they have been read."""
+        self.jobs_left = jobs
+        if not jobs:
+            self.free_features_stage()
+
     def free_features_stage(self) -> None:
         """Free the features stage, if this batch occupies it."""
         if self.lane.in_features is self:

@@ -16,7 +16,7 @@ from heimdall.numerics.geo.paths import SPEED_OF_LIGHT_M_S
 from heimdall.wire.control import ReceiverFigures
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
-from worker.batch.answers import ComputedJob
+from worker.batch.job import Job
 from worker.feedback.receivers.departures import Figure, History, Where, judge_block
 from worker.feedback.receivers.readings import Places, Reading, Scene, region_of, scene_of
 from worker.feedback.receivers.sites import Site, Sites
@@ -178,16 +178,16 @@ class ReceiverHealth:
         if self._jobs % BLOCK_JOBS == 0:
             self._judge(now)
 
-    def _measure(self, computed: ComputedJob) -> None:
-        recording = computed.job.spec.recording
-        index = self._jobs % len(computed.results)  # The windows of batch jobs take turns.
-        fix = computed.results[index]
+    def _measure(self, job: Job) -> None:
+        recording = job.spec.recording
+        index = self._jobs % len(job.results)  # The windows of batch jobs take turns.
+        fix = job.results[index]
         if len(recording.receivers) <= 1 or not isinstance(fix, LocatedItem):
             return
         try:
             self.observe(scene_of(recording, index, fix))
         except Exception as error:  # The job has been answered, and must not be run again because of this.
-            log.warning("receiver.unmeasured", job_id=computed.job.delivery.job_id, error=repr(error))
+            log.warning("receiver.unmeasured", job_id=job.delivery.job_id, error=repr(error))
 
     def _follow(self, site: Site) -> _Receiver | None:
         """Return a receiver's record, or None if there is no room for it."""

@@ -19,15 +19,15 @@ import structlog
 from blake3 import blake3
 
 from heimdall.errors.jobs import InferenceFailed, JobError
-from heimdall.inference.fixes import LocatedItem
-from worker.batch.answers import ComputedJob
+from heimdall.inference.fixes import LocatedItem, Results
 from worker.batch.fallback.recompute import locate_each
 from worker.batch.fallback.verdict import PROVING_JOBS
+from worker.batch.job import Job
 from worker.batch.plan import ComputeLimits
 from worker.batch.threads import TimeLimitedStage
 from worker.feedback.kept import JOB_BYTES, dataset_bytes
 from worker.feedback.trial.evidence import EvidenceStore
-from worker.feedback.trial.observations import Results, observe, score
+from worker.feedback.trial.observations import observe, score
 from worker.feedback.trial.record import Observation, Timing
 from worker.feedback.trial.trials import Trials
 from worker.feedback.truths import Truths
@@ -58,7 +58,7 @@ class _Turn(NamedTuple):
         candidate: the version to compare with production. It is None for beacons, on which all versions are scored.
     """
 
-    jobs: Sequence[ComputedJob]
+    jobs: Sequence[Job]
     truths: Sequence[Truths]
     candidate: ModelVersion | None
 
@@ -97,7 +97,7 @@ class Examiner:
         self._progress: WeakKeyDictionary[ModelVersion, _Progress] = WeakKeyDictionary()
         self._stage = TimeLimitedStage("comparison")
 
-    def offer_beacons(self, beacons: Sequence[tuple[ComputedJob, Truths]]) -> None:
+    def offer_beacons(self, beacons: Sequence[tuple[Job, Truths]]) -> None:
         """Queue jobs with a ground truth for scoring, without blocking."""
         jobs, truths = [], []
         for job, truth in beacons:
@@ -110,22 +110,22 @@ class Examiner:
         if jobs:
             self._waiting.put_nowait(_Turn(jobs, truths, None))
 
-    def offer(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
+    def offer(self, jobs: Sequence[Job], rollout: Rollout[ModelVersion]) -> None:
         """Queue a sample of the other answered jobs for comparison, without blocking."""
         production, is_idle = rollout.primary, not self._bytes
         has_rested = is_idle and time.monotonic() >= self._rested_at
-        located = [computed for computed in jobs if computed.fixes]
-        answered = [computed for computed in located if computed.job.version is production]
+        located = [job for job in jobs if job.fixes]
+        answered = [job for job in located if job.version is production]
         if (canary := rollout.canary) is not None:
-            for computed in answered:  # A job that production took over has been tried on both, so none is left out.
-                if (attempt := computed.job.first_attempt) and attempt.version is canary and not computed.absurd:
-                    self.trials.add(canary, production, observe(production, computed.results, attempt.results, ()))
+            for job in answered:  # A job that production took over has been tried on both, so none is left out.
+                if (attempt := job.canary_attempt) and attempt.version is canary and not job.is_absurd:
+                    self.trials.add(canary, production, observe(production, job.results, attempt.verdicts, ()))
             progress = self._progress_of(canary, production)
-            chosen = [computed for computed in located if computed.job.version is canary]
+            chosen = [job for job in located if job.version is canary]
             progress.answered += len(chosen)
             is_also_shadow = rollout.shadow is not None and rollout.shadow.label == canary.label
             if progress.answered >= PROVING_JOBS and not is_also_shadow:  # The shadow gets them anyway.
-                chosen += [computed for computed in answered if computed.job.first_attempt is None]
+                chosen += [job for job in answered if job.canary_attempt is None]
             self._take(chosen, canary, progress, has_time=has_rested)
         if (shadow := rollout.shadow) is not None:
             has_time = has_rested or (is_idle and not self.under_load())
@@ -149,9 +149,7 @@ class Examiner:
             self._progress[candidate] = _Progress(production.label)
         return self._progress[candidate]
 
-    def _take(
-        self, jobs: Sequence[ComputedJob], candidate: ModelVersion, progress: _Progress, *, has_time: bool
-    ) -> bool:
+    def _take(self, jobs: Sequence[Job], candidate: ModelVersion, progress: _Progress, *, has_time: bool) -> bool:
         size = sum(map(held_bytes, jobs))
         has_room = not self._bytes or self._bytes + size <= WAITING_BYTES
         if not jobs or not (has_time or (progress.taken < FIRST_SAMPLES and has_room)):
@@ -189,10 +187,10 @@ class Examiner:
         wanted = [any(flags) for flags in zip(*new.values(), strict=True)]
         jobs = list(compress(turn.jobs, wanted))
         # Production is the other half of each new pair, even if it has counted the job before.
-        references = dict(zip(map(id, jobs), await self._results(jobs, rollout.primary), strict=True))
+        references = dict(zip(jobs, await self._results(jobs, rollout.primary), strict=True))
         for version, is_new in new.items():
             part = _Turn(list(compress(turn.jobs, is_new)), list(compress(turn.truths, is_new)), version)
-            results = theirs = [references[id(job)] for job in part.jobs]
+            results = theirs = [references[job] for job in part.jobs]
             if version is not rollout.primary and part.jobs:
                 results = await self._compare(part, version, rollout, theirs)
             self._count_scores(version, results, part.truths)
@@ -210,10 +208,10 @@ class Examiner:
             await self._time(turn.jobs, candidate, production)
             ours = await self._results(turn.jobs, candidate)
         except TimeoutError as error:
-            ours = [[InferenceFailed(str(error))] * len(job.results) for job in turn.jobs]
+            ours = [[InferenceFailed(str(error))] * len(job.verdicts) for job in turn.jobs]
 
         def examine() -> list[Observation]:
-            sound = compress(zip(theirs, ours, turn.truths, strict=True), [not job.absurd for job in turn.jobs])
+            sound = compress(zip(theirs, ours, turn.truths, strict=True), [not job.is_absurd for job in turn.jobs])
             return [seen for sides in sound for seen in observe(production, *sides)]
 
         observations = await self._stage.run(examine)
@@ -225,18 +223,18 @@ class Examiner:
         self._report(candidate, pairs, is_shadow=candidate is rollout.shadow)
         return ours
 
-    async def _results(self, jobs: Sequence[ComputedJob], version: ModelVersion) -> list[Results]:
+    async def _results(self, jobs: Sequence[Job], version: ModelVersion) -> list[Results]:
         """Return each job's results on a version. Only those that it has not been tried on are computed."""
-        known = [_known_results(computed, version) for computed in jobs]
-        others = [computed for computed, results in zip(jobs, known, strict=True) if results is None]
+        known = [_known_results(job, version) for job in jobs]
+        others = [job for job, results in zip(jobs, known, strict=True) if results is None]
         computed = iter(await self._stage.run(partial(locate_each, others, version, self.limits)) if others else ())
         return [next(computed) if results is None else results for results in known]
 
-    async def _time(self, jobs: Sequence[ComputedJob], candidate: ModelVersion, production: ModelVersion) -> None:
+    async def _time(self, jobs: Sequence[Job], candidate: ModelVersion, production: ModelVersion) -> None:
         """Time both versions on the same jobs, one after the other, if that is due."""
         progress = self._progress_of(candidate, production)
         progress.turns += 1
-        sound = [computed for computed in jobs if computed.fixes and computed.job.first_attempt is None]
+        sound = [job for job in jobs if job.fixes and job.canary_attempt is None]
         if not sound or (progress.timed >= _FIRST_TIMED and progress.turns % _TIMED_EVERY):
             return
 
@@ -280,27 +278,27 @@ class Examiner:
                 self.metrics.shadow_area.observe(both.width_ratio**2)
 
 
-def _known_results(computed: ComputedJob, version: ModelVersion) -> Results | None:
-    attempt = computed.job.first_attempt
-    if computed.job.version is version:
-        return computed.results
-    return attempt.results if attempt is not None and attempt.version is version else None
+def _known_results(job: Job, version: ModelVersion) -> Results | None:
+    attempt = job.canary_attempt
+    if job.version is version:
+        return job.verdicts
+    return attempt.verdicts if attempt is not None and attempt.version is version else None
 
 
-def _samples(jobs: Sequence[ComputedJob]) -> int:
-    return sum(len(job.results) for job in jobs)
+def _samples(jobs: Sequence[Job]) -> int:
+    return sum(len(job.verdicts) for job in jobs)
 
 
-def _digest(computed: ComputedJob, version: ModelVersion) -> str:
-    recording = computed.job.spec.recording
+def _digest(job: Job, version: ModelVersion) -> str:
+    recording = job.spec.recording
     scope = orjson.dumps([version.record.name, version.label]) + version.cache_scope
     if started_ms := trial_started_ms(version.record.tags):  # A new trial needs the same beacons again.
         scope += str(started_ms).encode()
-    parts = scope, computed.job.body_digest, recording.describe(), orjson.dumps(recording.ranges)
+    parts = scope, job.body_digest, recording.describe(), orjson.dumps(recording.ranges)
     return blake3(b"".join(parts)).hexdigest(16)
 
 
-def held_bytes(computed: ComputedJob) -> int:
+def held_bytes(job: Job) -> int:
     """Estimate a job's memory use in bytes, including the decompressed or parsed copy of its dataset."""
-    delivered, recording = computed.job.delivery.dataset, computed.job.spec.recording
+    delivered, recording = job.delivery.dataset, job.spec.recording
     return JOB_BYTES + len(delivered) + (0 if recording.body is delivered else dataset_bytes(recording))

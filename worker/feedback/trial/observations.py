@@ -1,28 +1,26 @@
 """Turn two versions' results for the same items into observations for their trial. The calls block."""
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import zip_longest
 from typing import Final
 
 import numpy as np
 
-from heimdall.errors.jobs import JobError
-from heimdall.inference.fixes import LocatedItem
+from heimdall.errors.jobs import InferenceFailed, JobError
+from heimdall.inference.fixes import LocatedItem, Results
 from heimdall.inference.model.outputs import Estimate
 from heimdall.numerics.geo.ellipse import sigma_area_m2
 from heimdall.numerics.geo.paths import earth_centred_m
 from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.wire.geo import Point
 from heimdall.wire.labels import Annotation
-from worker.batch.fallback.canary import counts_as_failure, is_timeout
+from worker.batch.fallback.canary import counts_as_failure
 from worker.feedback.trial.comparison import Pair, Score
 from worker.feedback.trial.record import FixOrError, Observation
 from worker.feedback.truths import Truths
 from worker.rollout.contradiction import difference
 from worker.rollout.versions import ModelVersion
-
-Results = Sequence[LocatedItem | JobError]
 
 _DOUBTS: Final = frozenset({"unfamiliar", "inconsistent"})
 """Flags by which production disowns a fix. Such a fix is no reference, so its distance is not judged."""
@@ -38,7 +36,8 @@ def observe(production: ModelVersion, theirs: Results, ours: Results, truths: Tr
         if isinstance(reference, JobError):
             yield seen
         elif isinstance(answer, JobError):
-            yield seen._replace(is_failure=not is_timeout(answer) and counts_as_failure(answer, production, reference))
+            is_timeout = isinstance(answer, InferenceFailed) and answer.is_canary_timeout
+            yield seen._replace(is_failure=not is_timeout and counts_as_failure(answer, production, reference))
         else:
             is_doubted = not _DOUBTS.isdisjoint(reference.flags)
             yield seen._replace(

@@ -101,7 +101,7 @@ def worker_inputs(tmp_path_factory):
         sent = [make_job(job, user_id=None, within=within) for job in jobs]
         messages = [Message(job.body, job.job_id, job.content_type, headers=dict(job.headers)) for job in sent]
         (run,) = filled_runs(admitted(replace(version, model=model), *messages))
-        assert run.errors == {}
+        assert list(run.decoded) == run.items
         return model.plan.feed(run.tensors)
 
     return inputs

@@ -20,7 +20,7 @@ from tests.support.incoming_messages import Message, sigmf_message
 from tests.support.rfc7946 import assert_rfc7946
 from tests.support.runs import admitted, answers_to, filled_runs, located, result_of
 from worker.batch import admission
-from worker.batch.answers import error_answer, stored_answer
+from worker.batch.answers import stored_answer
 from worker.batch.messages import event_bodies
 
 SAMPLES = [{"sample_start": 0, "sample_count": 200}, {"sample_start": 56, "sample_count": 200}]
@@ -37,7 +37,7 @@ def test_result_matches_the_wire_format(version):
     message = sigmf_message(3, headers={"session_id": "s-1"}, user_id="alice")
     before = time.time_ns()
     job = located(version, message)[0]
-    result = LocalizationResult.model_validate_json(job.outcome.body)
+    result = LocalizationResult.model_validate_json(job.body)
     assert (result.job_id, result.session_id, result.model_version) == ("job-1", "s-1", "7")
     assert result.model.model_dump() == version.reference()
     assert result.capture_time == "2026-01-01T00:00:00.123456789Z"
@@ -51,15 +51,15 @@ def test_result_matches_the_wire_format(version):
     assert result.confidence == pytest.approx(0.25, abs=0.01)  # Sigmas of 1.1 and 1.6 km.
     assert result.cache_hit is False
     assert result.timings_ms.total >= result.timings_ms.decode >= 0
-    assert job.outcome.content_type == "application/json"
-    assert (job.outcome.fresh, job.outcome.storable, job.outcome.error) == (True, True, None)
+    assert job.content_type == "application/json"
+    assert (job.fresh, job.must_be_stored, job.error) == (True, True, None)
 
 
 def test_position_and_uncertainty_come_from_the_model_output(version):
     """The model's sigmas are converted from degrees to metres, and give the 68 % and 95 % ellipses."""
     job = located(version, sigmf_message(1))[0]
-    result = LocalizationResult.model_validate_json(job.outcome.body)
-    raw = job.computed.results[0].output.row["position"]
+    result = LocalizationResult.model_validate_json(job.body)
+    raw = job.located.results[0].output.row["position"]
     assert (result.position.latitude, result.position.longitude) == pytest.approx(tuple(raw.tolist()))
     north, east = metres_per_degree(result.position.latitude)
     assert result.uncertainty.sigma_x == pytest.approx(0.02 * float(east), rel=1e-6)
@@ -105,7 +105,7 @@ def test_geojson_conforms_to_rfc_7946(version):
 def test_compact_result_has_no_geojson_features(version):
     """A compact result is under a third of the size, and does not affect other jobs in its batch."""
     compact = sigmf_message(3, message_id="a", headers={"answer": "compact"})
-    short, full = (job.outcome.body for job in located(version, compact, sigmf_message(3, message_id="b")))
+    short, full = (job.body for job in located(version, compact, sigmf_message(3, message_id="b")))
     result, other = (LocalizationResult.model_validate_json(body) for body in (short, full))
     assert result.geojson == {"type": "FeatureCollection", "features": []}
     assert (result.position, result.ellipses) == (other.position, other.ellipses)
@@ -184,10 +184,10 @@ def test_model_confidence_output_is_passed_through(tmp_path):
 def test_batch_result_has_one_prediction_per_item(version):
     """Predictions are in request order, and the job's id and model appear only at the top level."""
     job = located(version, sigmf_message(3, info={"heimdall:samples": SAMPLES}))[0]
-    result = BatchResult.model_validate_json(job.outcome.body)
+    result = BatchResult.model_validate_json(job.body)
     assert [prediction.sample for prediction in result.predictions] == [0, 1]
     assert result.samples_per_second == pytest.approx(2 / (result.total_time_ms / 1000))
-    document = json.loads(job.outcome.body)
+    document = json.loads(job.body)
     assert not set(document["predictions"][0]) & {"job_id", "model"}
     for index, prediction in enumerate(document["predictions"]):
         assert_rfc7946(prediction["geojson"])
@@ -206,7 +206,7 @@ def half_broken(**changes):
 
 def test_each_batch_item_repeats_the_version_the_inference_time_and_the_timestamp(version):
     """A fix and an error both have these fields of their batch result, in its JSON and after parsing."""
-    body = located(version, half_broken())[0].outcome.body
+    body = located(version, half_broken())[0].body
     for result in (json.loads(body), BatchResult.model_validate_json(body).model_dump(mode="json")):
         repeated = {"model_version": "7", **{name: result[name] for name in ("inference_time_ms", "timestamp")}}
         assert [{name: item[name] for name in repeated} for item in result["predictions"]] == [repeated, repeated]
@@ -214,7 +214,7 @@ def test_each_batch_item_repeats_the_version_the_inference_time_and_the_timestam
 
 def test_invalid_item_does_not_fail_the_rest_of_its_batch_job(version):
     """An invalid batch item gets an error in place of its prediction, and the other items are still located."""
-    result = BatchResult.model_validate_json(located(version, half_broken())[0].outcome.body)
+    result = BatchResult.model_validate_json(located(version, half_broken())[0].body)
     first, second = result.predictions
     assert not isinstance(first, Problem)
     assert isinstance(second, Problem)
@@ -224,10 +224,10 @@ def test_invalid_item_does_not_fail_the_rest_of_its_batch_job(version):
 def test_first_error_fails_the_job_when_continue_on_error_is_false(version):
     """If `continue_on_error` is false, a batch job fails with the error of its first invalid item."""
     job = located(version, half_broken(headers={"continue_on_error": False}))[0]
-    problem = Problem.model_validate_json(job.outcome.body)
-    assert (problem.code, job.outcome.error) == (ErrorCode.NON_FINITE_IQ, "non_finite_iq")
+    problem = Problem.model_validate_json(job.body)
+    assert (problem.code, job.error) == (ErrorCode.NON_FINITE_IQ, "non_finite_iq")
     assert problem.input_digest == job.identity.input_digest
-    assert job.outcome.detail == problem.detail
+    assert job.detail == problem.detail
     assert problem.sample == 1
 
 
@@ -235,13 +235,13 @@ def test_batch_job_fails_if_all_its_items_fail(version):
     """If no item of a batch job can be located, the job fails with the first item's error."""
     iq = np.full(400, np.nan, "<c8").tobytes()
     job = located(version, sigmf_message(1, body=iq, info={"heimdall:samples": NAN_IN_SECOND}))[0]
-    assert job.outcome.error == "non_finite_iq"
+    assert job.error == "non_finite_iq"
 
 
 def test_non_finite_model_output_is_an_error(tmp_path):
     """A NaN position gives `inference_failed` instead of a result that contains NaN."""
     job = located(load(tmp_path, ANSWERS_NAN), sigmf_message(1))[0]
-    problem = Problem.model_validate_json(job.outcome.body)
+    problem = Problem.model_validate_json(job.body)
     assert problem.code is ErrorCode.INFERENCE_FAILED
     assert "not finite" in problem.detail
 
@@ -250,15 +250,15 @@ def test_each_job_in_a_micro_batch_gets_its_own_outcome(version):
     """Located, rejected and failed jobs of one batch each have their own outcome."""
     failing = sigmf_message(1, message_id="a", body=np.full(256, np.nan, "<c8").tobytes())
     jobs = located(version, failing, Message(message_id="b"), sigmf_message(2, message_id="c"))
-    assert [job.outcome.error for job in jobs] == ["non_finite_iq", "malformed_metadata", None]
-    assert [json.loads(job.outcome.body)["job_id"] for job in jobs] == ["a", "b", "c"]
+    assert [job.error for job in jobs] == ["non_finite_iq", "malformed_metadata", None]
+    assert [json.loads(job.body)["job_id"] for job in jobs] == ["a", "b", "c"]
 
 
 def test_each_job_in_a_mixed_batch_uses_its_own_model_version(version, tmp_path):
     """Outputs are decoded and labelled by the version that computed them."""
     other = load(tmp_path, Shape(position=(44.0, 8.0)), version="8")
     jobs = answers_to(admitted(version, sigmf_message(1)) + admitted(other, sigmf_message(1)))
-    results = [LocalizationResult.model_validate_json(job.outcome.body) for job in jobs]
+    results = [LocalizationResult.model_validate_json(job.body) for job in jobs]
     assert [result.model_version for result in results] == ["7", "8"]
     assert results[0].position.latitude - results[1].position.latitude == pytest.approx(1.0, abs=1e-4)
 
@@ -275,22 +275,22 @@ def test_huge_uncertainty_still_gives_a_valid_outcome(tmp_path):
     huge = load(
         tmp_path, Shape(uncertainty=(685.0, 685.0)), uncertainty={"output": "uncertainty", "kind": "log_variance"}
     )
-    outcome = located(huge, sigmf_message(1))[0].outcome
+    outcome = located(huge, sigmf_message(1))[0]
     (LocalizationResult if outcome.error is None else Problem).model_validate_json(outcome.body)
 
 
 def test_error_of_a_job_without_a_valid_id_is_not_stored(version):
     """A job with an invalid id has no Redis key, so its error is only replied and dead-lettered."""
     job = located(version, Message(message_id="a b"))[0]
-    assert (job.outcome.error, job.outcome.storable) == ("malformed_envelope", False)
-    assert Problem.model_validate_json(job.outcome.body).job_id is None
+    assert (job.error, job.must_be_stored) == ("malformed_envelope", False)
+    assert Problem.model_validate_json(job.body).job_id is None
 
 
 def test_job_id_conflict_is_not_stored(version):
     """A conflict error must never overwrite the outcome that is stored under the same id."""
-    (job,) = admitted(version, sigmf_message(1))
-    assert error_answer(job, InferenceFailed("x")).outcome.storable
-    assert not error_answer(job, JobIdConflict("x")).outcome.storable
+    (job,) = located(version, sigmf_message(1))
+    assert job.replaced_by(InferenceFailed("x")).must_be_stored
+    assert not job.replaced_by(JobIdConflict("x")).must_be_stored
 
 
 def test_stored_outcome_is_returned_unchanged(version):
@@ -300,9 +300,9 @@ def test_stored_outcome_is_returned_unchanged(version):
     """
     for message in (sigmf_message(1), Message(message_id="b")):
         job = located(version, message)[0]
-        assert stored_answer(job, job.outcome.body).outcome == replace(job.outcome, fresh=False)
+        assert stored_answer(job, job.body) == replace(job, fresh=False, job=None, flags=())
     for foreign in (b'{"code": "expired"}', b"[1]", b"no JSON"):
-        assert stored_answer(job, foreign).outcome.error == "job_id_conflict"
+        assert stored_answer(job, foreign).error == "job_id_conflict"
 
 
 def test_another_models_outcome_is_a_conflict(version):
@@ -310,14 +310,14 @@ def test_another_models_outcome_is_a_conflict(version):
     result = located(version, sigmf_message(1))[0]
     later = replace(version, record=replace(version.record, version="8"))
     other = replace(version, record=replace(version.record, name="vhf"))
-    for first in (result, error_answer(result, InferenceFailed("x"))):
-        assert stored_answer(replace(first, version=later), first.outcome.body).outcome.body == first.outcome.body
-        assert stored_answer(replace(first, version=other), first.outcome.body).outcome.error == "job_id_conflict"
+    for first in (result, result.replaced_by(InferenceFailed("x"))):
+        assert stored_answer(replace(first, version=later), first.body).body == first.body
+        assert stored_answer(replace(first, version=other), first.body).error == "job_id_conflict"
 
 
 def test_located_job_produces_one_event(version):
     """A located job produces one event, whose data is the stored result."""
-    outcome = located(version, sigmf_message(1))[0].outcome
+    outcome = located(version, sigmf_message(1))[0]
     ((key, body),) = event_bodies(outcome)
     event = CompleteEvent.model_validate_json(body)
     assert key == COMPLETE == event.event
@@ -327,7 +327,7 @@ def test_located_job_produces_one_event(version):
 
 def test_failed_job_produces_one_event(version):
     """The event's data is the problem document, including the job's session id."""
-    outcome = located(version, Message(headers={"session_id": "s"}))[0].outcome
+    outcome = located(version, Message(headers={"session_id": "s"}))[0]
     ((key, body),) = event_bodies(outcome)
     failed = FailedEvent.model_validate_json(body)
     assert key == FAILED
@@ -337,7 +337,7 @@ def test_failed_job_produces_one_event(version):
 def test_batch_job_produces_one_event_per_item(version):
     """Each item of a batch job produces an event with the job's identifiers and either a fix or an error."""
     job = located(version, half_broken(headers={"session_id": "s"}))[0]
-    (first_key, first), (second_key, second) = event_bodies(job.outcome)
+    (first_key, first), (second_key, second) = event_bodies(job)
     assert (first_key, second_key) == (COMPLETE, FAILED)
     complete, failed = CompleteEvent.model_validate_json(first), FailedEvent.model_validate_json(second)
     assert (complete.data.job_id, complete.data.session_id, complete.data.sample) == ("job-1", "s", 0)
@@ -348,7 +348,7 @@ def test_batch_job_produces_one_event_per_item(version):
 def test_session_id_that_looks_like_json_is_not_misparsed(version, text):
     """A session id that resembles a JSON key does not change how a stored outcome is classified."""
     (job,) = located(version, sigmf_message(1, headers={"session_id": text}))
-    outcome = stored_answer(job, job.outcome.body).outcome
+    outcome = stored_answer(job, job.body)
     assert outcome.error is None
     assert [key for key, _ in event_bodies(outcome)] == [COMPLETE]
 
@@ -358,8 +358,8 @@ def test_batch_item_whose_features_overflow_is_excluded_from_inference(version):
     """A batch item whose features overflow gets the error `non_finite_iq`. The other item still reaches the model."""
     loud = np.full(256, 1e30, "<c8").tobytes()
     (run,) = filled_runs(admitted(version, sigmf_message(1, body=loud), sigmf_message(1, message_id="b")))
-    assert [item.job.job_id for item in run.without_errors().items] == ["b"]
-    assert run.errors[run.items[0]].code is ErrorCode.NON_FINITE_IQ
+    assert [item.job.job_id for item in run.unfinished().items] == ["b"]
+    assert run.items[0].output.code is ErrorCode.NON_FINITE_IQ
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
@@ -370,10 +370,10 @@ def test_batched_features_equal_individually_computed_features(version):
     messages = [sigmf_message(2 if i == 7 else 1, seed=i, message_id=f"j{i}", **bodies.get(i, {})) for i in range(10)]
     jobs = admitted(version, *messages)
     (run,) = filled_runs(jobs, 16)
-    assert {(item.job.job_id, error.code) for item, error in run.errors.items()} == {
+    assert {(item.job.job_id, item.output.code) for item in run.items if item.output} == {
         (f"j{i}", ErrorCode.NON_FINITE_IQ) for i in bodies
     }
-    sound, tensors = [job for i, job in enumerate(jobs) if i not in bodies], run.without_errors().tensors
+    sound, tensors = [job for i, job in enumerate(jobs) if i not in bodies], run.unfinished().tensors
     assert all(job.times.features > 0 for job in sound)
     for row, alone in enumerate(filled_runs(sound, 1)):
         assert all(tensor[row].tobytes() == alone.tensors[name][0].tobytes() for name, tensor in tensors.items())
@@ -402,8 +402,8 @@ def test_unexpected_exception_fails_only_its_own_job(version, monkeypatch):
         Message(message_id="b", body=b"bug"),
         sigmf_message(1, message_id="c"),
     )
-    assert [job.outcome.error for job in jobs] == ["internal", "internal", None]
-    assert "KeyError" in jobs[1].outcome.detail
+    assert [job.error for job in jobs] == ["internal", "internal", None]
+    assert "KeyError" in jobs[1].detail
 
 
 @pytest.mark.usefixtures("no_garbage_collector")
@@ -422,7 +422,7 @@ def test_unexpected_exception_fails_only_its_own_job(version, monkeypatch):
 def test_batch_with_a_failed_job_is_freed_without_garbage_collection(version, wrong):
     """A job's exception creates no reference cycle that would keep the batch alive."""
     jobs = located(version, sigmf_message(1), sigmf_message(1, **wrong))
-    assert [job.outcome.error is None for job in jobs] == [True, False]
+    assert [job.error is None for job in jobs] == [True, False]
     kept = [ref(job.delivery.message) for job in jobs]
     del jobs
     assert [held() for held in kept] == [None] * 2

@@ -33,12 +33,12 @@ def test_each_limit_divides_the_items_into_runs(version):
     items = items_with(version, *[QUIET] * 5)
 
     def sizes(**limit):
-        return [len(run.items) for run in plan_runs(version.model, items, AMPLE._replace(**limit))]
+        return [len(run) for run in plan_runs(version.model, items, AMPLE._replace(**limit))]
 
     assert sizes() == [5]
     assert sizes(items=2) == [2, 2, 1]
     assert sizes(iq_count=3 * items[0].iq_count) == [3, 2]
-    assert sizes(memory_bytes=needed_bytes(version.model, items[0])) == sizes(iq_count=1) == [1] * 5
+    assert sizes(memory_bytes=needed_bytes(version.model, items[:1])) == sizes(iq_count=1) == [1] * 5
 
 
 def test_faulty_item_is_found_by_bisection_and_fails_alone(version, monkeypatch):
@@ -47,12 +47,12 @@ def test_faulty_item_is_found_by_bisection_and_fails_alone(version, monkeypatch)
     monkeypatch.setattr(Run, "compute", lambda run: sizes.append(len(run.items)) or compute_run(run))
     amplitudes = [QUIET * (1 + index / 10) for index in range(7)]
     items = items_with(version, *amplitudes[:2], LOUD, *amplitudes[2:])
-    (planned,) = plan_runs(version.model, items, AMPLE)
-    outputs = compute(planned)
+    compute(version.model, items)
     assert sizes == [8, 4, 2, 2, 1, 1, 4]
-    assert isinstance(outputs.pop(items[2]), InferenceFailed)
-    (sound,) = plan_runs(version.model, items_with(version, *amplitudes), AMPLE)
-    found, expected = ([output.row["position"] for output in each.values()] for each in (outputs, compute(sound)))
+    assert isinstance(items[2].output, InferenceFailed)
+    sound = items_with(version, *amplitudes)
+    compute(version.model, sound)
+    found, expected = ([item.output.row["position"] for item in each] for each in (items[:2] + items[3:], sound))
     np.testing.assert_array_equal(found, expected)
     assert all(item.times.inference > 0 for item in items)
 
@@ -63,6 +63,6 @@ def test_faulty_item_is_found_by_bisection_and_fails_alone(version, monkeypatch)
 def test_item_without_features_keeps_its_error_and_does_not_reach_the_model(version, amplitudes, kinds):
     """If no item is left, the model is not called."""
     items = items_with(version, *amplitudes)
-    outputs = compute(*plan_runs(version.model, items, AMPLE))
-    assert [type(outputs[item]) for item in items] == kinds
+    compute(version.model, items)
+    assert [type(item.output) for item in items] == kinds
     assert items[0].times.inference == 0

@@ -12,7 +12,7 @@ from tests.support import graphs
 from tests.support.checkout import ROOT
 from tests.support.incoming_messages import sigmf_message
 from tests.support.runs import admitted
-from worker.batch.admission import AdmissionRules, admit
+from worker.batch.admission import admit
 from worker.rollout.plan import Rollout
 
 
@@ -55,5 +55,5 @@ def test_job_with_too_few_files_fails_with_their_faults(tmp_path):
     needs_three = graphs.load(
         tmp_path / "three", receivers=version.model.contract.receivers.model_dump() | {"min_present": 3}
     )
-    error = admit(fetching, Rollout(needs_three), AdmissionRules()).error
-    assert (error.code, error.detail) == ("claim_missing", "s3://iq/c does not exist; s3://iq/d does not exist")
+    answer = admit(fetching, Rollout(needs_three))
+    assert (answer.error, answer.detail) == ("claim_missing", "s3://iq/c does not exist; s3://iq/d does not exist")

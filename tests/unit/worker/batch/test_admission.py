@@ -11,7 +11,6 @@ from tests.support.graphs import load
 from tests.support.incoming_messages import Message, sigmf_message
 from tests.support.runs import admitted, delivered
 from worker.batch.admission import refuse
-from worker.batch.answers import EncodedOutcome
 
 TYPE = "application/octet-stream"
 
@@ -41,20 +40,6 @@ def test_input_digest_is_the_same_for_rejected_and_admitted_jobs(version):
     plain = sigmf_message()
     packed = sigmf_message(body=gzip.compress(plain.body), content_encoding="gzip")
     assert job_of(packed) == job_of(plain) == admitted(version, packed)[0].identity
-
-
-def test_cache_keys_are_computed_only_if_job_and_worker_allow_caching(version):
-    """Both the job and the worker can disable caching. Each item of a batch job gets its own cache key."""
-
-    def keys(*, caching=True, **message):
-        return list(admitted(version, sigmf_message(1, **message), caching=caching)[0].front_keys)
-
-    assert keys(caching=False) == keys(headers={"cache_enabled": False}) == []
-    (front,) = keys()
-    assert front.startswith(b"heimdall:cache:f:")
-    assert keys(message_id="other", headers={"confidence": 0.5}) == [front]
-    windows = [{"sample_start": 0, "sample_count": 200}, {"sample_start": 56, "sample_count": 200}]
-    assert len({front, *keys(info={"heimdall:samples": windows})}) == 3
 
 
 def test_the_input_digest_names_its_algorithm():
@@ -127,9 +112,3 @@ def test_sigmf_capture_time_overrides_the_header(version):
     assert json_job(version, headers).capture_time == "2020-01-01T00:00:00Z"
     assert json_job(version, {}).capture_time is None
     assert admitted(version, sigmf_message(headers=headers))[0].spec.capture_time.startswith("2026")
-
-
-def test_results_and_errors_have_different_content_types():
-    """A result and an error (a problem details document) are sent with different content types."""
-    assert EncodedOutcome(b"", None).content_type == "application/json"
-    assert EncodedOutcome(b"", "expired").content_type == "application/problem+json"

@@ -6,7 +6,7 @@ import pytest
 
 from heimdall.inference.builtin import BUILTIN
 from heimdall.inference.model.files import file_digest
-from heimdall.wire.problems import ErrorCode
+from heimdall.wire.problems import ErrorCode, Problem
 from tests.support.graphs import load, record
 from tests.support.incoming_messages import Message
 from tests.support.runs import admitted
@@ -31,7 +31,7 @@ def error_of(version, info=None, *, document=None):
         message = Message(body=bytes(3 * 8 * 4096), headers={"sigmf": json.dumps({"global": info} if info else {})})
     else:
         message = Message(body=json.dumps(document).encode(), content_type="application/json")
-    return admitted(version, message)[0].error
+    return Problem.model_validate_json(admitted(version, message)[0].body)
 
 
 def unnamed(error, *words):
@@ -43,7 +43,7 @@ def unnamed(error, *words):
 def test_empty_metadata_are_told_every_field(builtin, info):
     """A publisher who adds all that is named needs no further attempt."""
     error = error_of(builtin, info)
-    assert error.code is ErrorCode.MALFORMED_METADATA
+    assert error.code == ErrorCode.MALFORMED_METADATA
     wanted = ['"core:datatype": "cf32_le"', '"core:sample_rate": 48000', "core:num_channels", "heimdall:receivers"]
     assert unnamed(error, *wanted, '"geolocation": {', '"time_sigma_ns": 100', '"core:extensions": [') == []
 
@@ -60,7 +60,7 @@ def test_receivers_in_a_form_of_their_own_are_shown_ours(builtin):
 def test_a_json_job_is_told_all_at_once(builtin):
     """The code is still that of the first fault."""
     error = error_of(builtin, document={"iq_data": [[[0, 0]] * 8] * 3, "rate": 48_000})
-    assert error.code is ErrorCode.MALFORMED_METADATA
+    assert error.code == ErrorCode.MALFORMED_METADATA
     assert (
         unnamed(error, "the fields here are iq_data, ", "sample_rate is missing", '"geolocation": {', "time_sigma_ns")
         == []
@@ -71,8 +71,15 @@ def test_a_lone_fault_is_named_once(builtin):
     """Nothing that the job has is asked for."""
     receivers = [{"id": name, "geolocation": POINT} for name in "abc"]
     error = error_of(builtin, RAW | DECLARED | {"heimdall:receivers": receivers})
-    assert error.code is ErrorCode.RECEIVER_MISMATCH
-    assert (error.detail.count("states no time_sigma_ns"), error.errors) == (1, ())
+    assert error.code == ErrorCode.RECEIVER_MISMATCH
+    assert (error.detail.count("states no time_sigma_ns"), error.errors) == (1, None)
+
+
+def test_undeclared_extension_is_named_once(builtin):
+    """The reader has already pointed to the field, so it is not asked for again."""
+    receivers = [{"id": name, "geolocation": POINT, "time_sigma_ns": 100} for name in "abc"]
+    error = error_of(builtin, RAW | {"heimdall:receivers": receivers})
+    assert [fault.pointer for fault in error.errors] == ["global/core:extensions"]
 
 
 def test_what_the_model_does_not_need_is_not_asked_for(tmp_path):
@@ -85,4 +92,4 @@ def test_what_the_model_does_not_need_is_not_asked_for(tmp_path):
 @pytest.mark.parametrize("name", ["core:datatype", "core:sample_rate", "core:extensions", "heimdall:receivers"])
 def test_values_of_any_type_give_a_plain_error(builtin, name, odd):
     """The further faults are looked for in a document that is not valid."""
-    assert error_of(builtin, RAW | {name: odd}).code is not ErrorCode.INTERNAL
+    assert error_of(builtin, RAW | {name: odd}).code != ErrorCode.INTERNAL

@@ -11,7 +11,7 @@ from tests.support.incoming_messages import Message
 from tests.support.runs import delivered
 from worker.batch import messages
 from worker.batch.admission import refuse
-from worker.batch.answers import EncodedOutcome, error_answer, stored_answer
+from worker.batch.answers import stored_answer
 from worker.batch.messages import diagnostic_headers, event_publications, is_dead, reply
 
 REPLAYED = {
@@ -24,24 +24,22 @@ REPLAYED = {
     "sigmf": "{}",
 }
 FRAME_MAX = 131_072
-RESULT = EncodedOutcome(b'{"job_id":"job-1"}', None)
+RESULT = {"body": b'{"job_id":"job-1"}', "error": None, "detail": ""}
 
 
 def job_of(error=None, outcome=None, **message):
-    """Build an answer with an error, or with a given outcome."""
-    error = error or Expired("")
-    answer = error_answer(refuse(delivered(Message(**message)), error), error)
-    return replace(answer, outcome=outcome or answer.outcome)
+    """Build an answer with an error, or with the fields of a given outcome."""
+    return replace(refuse(delivered(Message(**message)), error or Expired("")), **outcome or {})
 
 
 def dead_letter(answer, instance):
     """Return the dead letter for a job that was the only one in its batch."""
-    return messages.dead_letter(answer, [answer.delivery], instance)
+    return messages.dead_letter(answer, [answer.delivery.job_id], instance)
 
 
 def stored(outcome):
     """Return a copy of a job's outcome, marked as having been read from Redis."""
-    return replace(outcome, fresh=False)
+    return outcome | {"fresh": False}
 
 
 def header_bytes(publication):
@@ -64,7 +62,7 @@ def test_reply_sends_the_outcome_to_the_reply_to_address():
     publication = reply(job)
     assert publication is not None
     assert (publication.exchange, publication.routing_key) == ("", "amq.gen-x")
-    assert (publication.body, publication.content_type) == (RESULT.body, "application/json")
+    assert (publication.body, publication.content_type) == (RESULT["body"], "application/json")
     assert publication.mandatory
     assert publication.correlation_id == "c"
     assert publication.headers == {}
@@ -104,7 +102,7 @@ def test_error_is_dead_lettered_again_only_after_a_redelivery(error, fresh, rede
     """
     job = job_of(error, None if error else RESULT, redelivered=redelivered)
     if not fresh:
-        job = stored_answer(job, job.outcome.body) if error else replace(job, outcome=stored(RESULT))
+        job = stored_answer(job, job.body) if error else replace(job, **stored(RESULT))
     assert is_dead(job) is dead
 
 
@@ -150,7 +148,7 @@ def test_dead_letter_keeps_the_original_compressed_body(encoding):
 
 def test_stored_error_with_an_unknown_code_is_not_dead_lettered():
     """A redelivered job is not dead-lettered if its stored error has an unknown code from another release."""
-    assert not is_dead(job_of(outcome=EncodedOutcome(b"{}", "later", fresh=False), redelivered=True))
+    assert not is_dead(job_of(outcome=stored({"error": "later"}), redelivered=True))
 
 
 def test_dead_letter_includes_an_invalid_job_id():

@@ -21,7 +21,7 @@ from tests.support.garbage import cyclic_garbage
 from tests.support.graphs import Shape, load, tone
 from tests.support.incoming_messages import Message, sigmf_message
 from tests.support.networks import Layout
-from tests.support.runs import delivered
+from tests.support.runs import counter, delivered
 from tests.support.waiting import until
 from worker.batch import settle as settling
 from worker.batch.fallback.fault_check import FaultCheck
@@ -33,7 +33,6 @@ from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.runtime.errors import Unavailable
 from worker.telemetry.metrics import Metrics
-from worker.telemetry.performance import Performance
 
 MAX_BATCH = 4
 LOUD = tone(0, amplitude=1000.0)
@@ -62,7 +61,7 @@ class Settler(settling.Settler):
     """A settler that only records which jobs are answered or requeued."""
 
     def __init__(self, outcomes, metrics):
-        super().__init__(outcomes, metrics, Performance(), settling.AnswerPolicy("w-1", True, 10.0))
+        super().__init__(outcomes, counter(metrics), settling.AnswerPolicy("w-1", True, 10.0))
         self.answered = {}
         self.released = []
         self.error = None
@@ -126,7 +125,12 @@ class Line:
     def limit(self, cache=None, **limits):
         """Restart the pipeline with these limits."""
         self.pipeline = Pipeline(
-            self.models, self.settler, self.monitor, self.metrics, ComputeLimits(MAX_BATCH, **limits), cache=cache
+            self.models,
+            self.settler,
+            self.monitor,
+            counter(self.metrics),
+            ComputeLimits(MAX_BATCH, **limits),
+            cache=cache,
         )
 
     async def load_previous(self):
@@ -160,7 +164,7 @@ class Line:
 
     def result(self, name):
         """Return the result of a job."""
-        return LocalizationResult.model_validate_json(self.settler.answered[name].outcome.body)
+        return LocalizationResult.model_validate_json(self.settler.answered[name].body)
 
 
 @pytest.fixture
@@ -247,7 +251,7 @@ async def test_absurdly_large_samples_do_not_trigger_a_rollback(line, good, bad,
     for name in names(12):
         message = sigmf_message(1, message_id=name, body=tone(0, amplitude=1e12))
         await asyncio.wait_for(line.pipeline.run([delivered(message, line.session)], in_flight()), 60)
-    errors = {answer.outcome.error for answer in line.settler.answered.values()}
+    errors = {answer.error for answer in line.settler.answered.values()}
     assert (errors, line.failed) == ({"inference_failed" if role == "production" else None}, [])
 
 
@@ -257,7 +261,7 @@ async def test_production_model_is_not_rolled_back_if_the_previous_version_also_
     line.previous = {"fails too": replace(bad), "refuses them": load(folder(), min_samples=100_000)}.get(previous)
     line.models.replace(Rollout(bad))
     await asyncio.wait_for(asyncio.gather(*(line.run(*names(4, start)) for start in range(0, 40, 4))), 60)
-    assert [answer.outcome.error for answer in line.settler.answered.values()] == ["inference_failed"] * 40
+    assert [answer.error for answer in line.settler.answered.values()] == ["inference_failed"] * 40
     assert line.failed == []
 
 
@@ -294,7 +298,7 @@ async def test_production_model_answers_a_job_when_the_canary_hangs(line, good, 
     try:
         await line.run_large("large")
         answer = line.settler.answered["large"]
-        assert (answer.version, answer.computed.fixes, len(runs)) == (good, 20, 1)
+        assert (answer.version, answer.located.fixes, len(runs)) == (good, 20, 1)
     finally:
         release.set()
 
@@ -305,7 +309,7 @@ async def test_job_rejected_by_both_models_gets_the_error_from_the_production_mo
     line.models.replace(Rollout(production, canary, 100.0))
     await line.run(*names(20))
     await asyncio.sleep(0)
-    assert all(line.settler.answered[name].outcome.detail.endswith("at least 100000") for name in names(20))
+    assert all(line.settler.answered[name].detail.endswith("at least 100000") for name in names(20))
     assert line.failed == []
 
 
@@ -342,7 +346,7 @@ async def test_canary_failure_is_not_counted_if_the_production_model_also_fails(
     line.models.replace(Rollout(bad, other, 100.0))
     await line.run(*names(7))
     await asyncio.sleep(0)
-    assert {job.outcome.error for job in line.settler.answered.values()} == {"inference_failed"}
+    assert {job.error for job in line.settler.answered.values()} == {"inference_failed"}
     assert "9" not in line.failed
 
 
@@ -354,7 +358,7 @@ async def test_input_rejected_by_the_contract_is_not_a_model_failure(line, bad, 
         for batch in range(4):
             await line.run(*names(4, 4 * batch))
     await asyncio.sleep(0)
-    assert {job.outcome.error for job in line.settler.answered.values()} == {"too_few_samples"}
+    assert {job.error for job in line.settler.answered.values()} == {"too_few_samples"}
     assert line.failed == []
 
 
@@ -448,25 +452,25 @@ async def test_stored_outcome_is_returned_without_inference(line, good):
     line.models.replace(Rollout(good))
     await line.run("j0", "j1")
     assert line.runs == (1, 2)
-    line.outcomes.stored = {name: line.settler.answered.pop(name).outcome.body for name in ("j0", "j1")}
+    line.outcomes.stored = {name: line.settler.answered.pop(name).body for name in ("j0", "j1")}
     line.session.settled.clear()
     await line.run("j0", "j2")
     assert line.runs == (2, 3)
-    assert line.settler.answered["j0"].outcome.body == line.outcomes.stored["j0"]
-    assert not line.settler.answered["j0"].outcome.fresh
-    assert line.settler.answered["j2"].outcome.fresh
+    assert line.settler.answered["j0"].body == line.outcomes.stored["j0"]
+    assert not line.settler.answered["j0"].fresh
+    assert line.settler.answered["j2"].fresh
     await line.run("j1")
     assert line.runs == (2, 3)
-    assert line.settler.answered["j1"].outcome.body == line.outcomes.stored["j1"]
+    assert line.settler.answered["j1"].body == line.outcomes.stored["j1"]
 
 
 async def test_job_id_already_used_for_different_input_gives_a_conflict_error(line, good):
     """A job whose id was already used for different input fails without running the model."""
     line.models.replace(Rollout(good))
     await line.run("j0")
-    line.outcomes.stored = {"j1": line.settler.answered["j0"].outcome.body.replace(b"blake3:", b"blake3:0")}
+    line.outcomes.stored = {"j1": line.settler.answered["j0"].body.replace(b"blake3:", b"blake3:0")}
     await line.run("j1")
-    assert line.settler.answered["j1"].outcome.error == "job_id_conflict"
+    assert line.settler.answered["j1"].error == "job_id_conflict"
     assert line.runs == (1, 1)
 
 
@@ -496,7 +500,7 @@ async def test_unexpected_exception_fails_only_the_affected_job(line, good):
     settle, broken = line.settler.settle, []
 
     async def breaks(jobs, batch):
-        if any(job.delivery.job_id == "j1" and job.outcome.error is None for job in jobs):
+        if any(job.delivery.job_id == "j1" and job.error is None for job in jobs):
             broken.append(len(jobs))
             raise KeyError("bug")
         return await settle(jobs, batch)
@@ -504,8 +508,29 @@ async def test_unexpected_exception_fails_only_the_affected_job(line, good):
     line.settler.settle = breaks
     await line.run("j0", "j1", "j2")
     assert broken == [3, 1]
-    codes = {name: job.outcome.error for name, job in line.settler.answered.items()}
+    codes = {name: job.error for name, job in line.settler.answered.items()}
     assert codes == {"j0": None, "j1": "internal", "j2": None}
+
+
+async def test_swap_affects_only_later_batches(line, good, folder):
+    """A batch that is under way is computed by the version that it began with, which is retired only after it."""
+    successor, retired, swapped = load(folder(), Shape(position=(10.0, 20.0)), version="9"), [], []
+    line.models = Models(retired.append)
+    line.limit()
+    line.models.replace(Rollout(good))
+    look_up = line.outcomes.lookup
+
+    async def swap_meanwhile(job_ids):
+        line.models.replace(Rollout(successor))
+        swapped.append(list(retired))
+        return await look_up(job_ids)
+
+    line.outcomes.lookup = swap_meanwhile
+    await line.run("during")
+    await line.run("after")
+    results = [line.result(name) for name in ("during", "after")]
+    assert [(result.model_version, result.position.latitude < 30) for result in results] == [("7", False), ("9", True)]
+    assert swapped == [[], [good]]
 
 
 async def test_a_small_job_overtakes_large_ones(line, good):
@@ -530,9 +555,9 @@ async def test_total_length_of_overlapping_windows_is_limited(line, good):
     line.models.replace(Rollout(good))
     await line.run_large("four", 4)
     await line.run_large("five", 5)
-    assert line.settler.answered["four"].outcome.error is None
-    assert line.settler.answered["five"].outcome.error == "too_large"
-    assert "5.0 times as long" in line.settler.answered["five"].outcome.detail
+    assert line.settler.answered["four"].error is None
+    assert line.settler.answered["five"].error == "too_large"
+    assert "5.0 times as long" in line.settler.answered["five"].detail
 
 
 async def test_batch_item_larger_than_the_memory_budget_is_rejected(line, good):
@@ -547,8 +572,8 @@ async def test_batch_item_larger_than_the_memory_budget_is_rejected(line, good):
     assert line.runs == (2, 2)
     line.limit(memory_bytes=needed - 1)
     await line.run("c")
-    assert line.settler.answered["c"].outcome.error == "too_large"
-    assert str(needed).encode() in line.settler.answered["c"].outcome.body
+    assert line.settler.answered["c"].error == "too_large"
+    assert str(needed).encode() in line.settler.answered["c"].body
 
 
 async def test_large_job_is_abandoned_when_the_broker_connection_is_lost(line, good):
@@ -581,7 +606,7 @@ async def test_canary_failure_is_not_counted_if_the_production_model_finds_no_si
     for batch in range(4):
         await line.run(*names(4, 4 * batch))
     await asyncio.sleep(0)
-    assert {answer.outcome.reason for answer in line.settler.answered.values()} == {"no_common_signal"}
+    assert {answer.reason for answer in line.settler.answered.values()} == {"no_common_signal"}
     assert line.failed == []
 
 
@@ -603,7 +628,7 @@ async def test_error_for_an_expired_job_says_whether_clock_skew_may_be_the_cause
     stamp = None if published_s is None else datetime.fromtimestamp(int(now + published_s), UTC)
     job = delivered(sigmf_message(headers={"deadline_ms": int(1000 * (now - 5))}, timestamp=stamp), line.session)
     await line.pipeline.run([replace(job, received=job.received + delivered_s)], in_flight())
-    problem = Problem.model_validate_json(line.settler.answered["job-1"].outcome.body)
+    problem = Problem.model_validate_json(line.settler.answered["job-1"].body)
     assert re.search(said, problem.detail)
     assert "clock" in problem.remedy
     assert problem.errors[0].pointer == "deadline_ms"
@@ -702,10 +727,12 @@ async def test_batch_keeps_its_place_in_flight_while_anything_but_the_canarys_ru
     assert (len(line.settler.answered), batch.is_in_flight) == (8, True)
 
 
-async def test_only_computed_jobs_are_timed_and_count_as_work(line, good):
+async def test_only_computed_jobs_are_timed_and_count_as_work(line, good, monkeypatch):
     """A rejected job takes no time of the model, and no job does while its reply is sent."""
     runs, batch = [], in_flight()
-    line.pipeline._on_run = lambda run: runs.append((run.jobs, batch.jobs_left, 0 < run.least_each_s < math.inf))
+    monkeypatch.setattr(
+        LANE.cost, "observe", lambda run: runs.append((run.jobs, batch.jobs_left, 0 < run.least_each_s < math.inf))
+    )
     line.models.replace(Rollout(good))
     messages = [sigmf_message(1, message_id=name) for name in names(2)] + [
         sigmf_message(1, message_id="bad", body=b"x")

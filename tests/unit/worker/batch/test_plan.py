@@ -43,8 +43,10 @@ def planned(version, *windows, cached=0, **limits):
     """Plan one job per window count, and return (job count, run sizes, is large) for each group."""
     window = {"sample_start": 0, "sample_count": 200}
     jobs = admitted(version, *(sigmf_message(info={"heimdall:samples": [window] * count}) for count in windows))
-    groups = plan(jobs, jobs[0].items[:cached], ComputeLimits(4, **limits))
-    return [(len(group.jobs), [len(run.items) for run in group.runs], group.large) for group in groups]
+    for item in jobs[0].items[:cached]:
+        item.output = object()
+    groups = plan(jobs, ComputeLimits(4, **limits))
+    return [(len(group.jobs), [len(run) for run in group.runs], group.large) for group in groups]
 
 
 def test_small_jobs_share_inference_runs_and_large_jobs_get_their_own(version):
@@ -71,9 +73,6 @@ def test_inference_runs_are_sequential_if_their_total_memory_exceeds_the_budget(
 def test_jobs_of_different_versions_never_share_a_group(version, tmp_path):
     """A group's runs all go to one model."""
     other = load(tmp_path, version="8")
-    jobs = [*admitted(version, sigmf_message(), sigmf_message()), *admitted(other, sigmf_message())]
-    groups = plan(jobs, (), ComputeLimits())
-    assert [(group.version, group.runs[0].model, len(group.jobs)) for group in groups] == [
-        (version, version.model, 2),
-        (other, other.model, 1),
-    ]
+    jobs = [job for each in (version, other, version) for job in admitted(each, sigmf_message())]
+    groups = plan(jobs, ComputeLimits())
+    assert [(group.version, group.jobs) for group in groups] == [(version, jobs[::2]), (other, jobs[1:2])]

@@ -12,7 +12,7 @@ from worker.feedback.sampling import Sampler
 
 def answer(size=1000):
     """Return what the sampler reads of an answer."""
-    return SimpleNamespace(computed=SimpleNamespace(job=SimpleNamespace(delivery=SimpleNamespace(dataset=bytes(size)))))
+    return SimpleNamespace(located=SimpleNamespace(delivery=SimpleNamespace(dataset=bytes(size))))
 
 
 class Desk:
@@ -69,7 +69,7 @@ async def test_a_burst_is_measured_once_no_caller_waits(monkeypatch, size, held)
     assert not desk.measured
     desk.callers_wait = False
     await until(lambda: not desk.sampler._put_off, "the measurements")
-    assert [id(job) for job in desk.measured] == [id(each.computed) for each in burst[:held]]
+    assert [id(job) for job in desk.measured] == [id(each.located) for each in burst[:held]]
     running.cancel()
 
 

@@ -105,14 +105,14 @@ def test_flags_counted_in_metrics_match_those_in_the_result(tmp_path: Path) -> N
     """The flags recorded on the job for metrics are the same as those in the published result."""
     version = load(tmp_path, Shape(confidence=0.001), checks=[CONSISTENT])
     [job] = located(version, sigmf_message(3))
-    assert list(job.flags) == LocalizationResult.model_validate_json(job.outcome.body).flags
+    assert list(job.flags) == LocalizationResult.model_validate_json(job.body).flags
 
 
 def test_cached_model_output_includes_the_values_needed_for_quality_checks(tmp_path: Path) -> None:
     """A cache hit skips feature extraction, so the cache entry has to contain everything that the checks use."""
     version = load(tmp_path, Shape(confidence=0.5), checks=[CONSISTENT, statistics(-6.0, 30.0)])
     [job] = located(version, sigmf_message(3))
-    row = job.computed.results[0].output.row
+    row = job.located.results[0].output.row
     again = _read_row(_write_row(row))
     assert set(again) == {"position", "uncertainty", "confidence", *version.model.plan.measures}
     assert all(np.array_equal(again[name], row[name], equal_nan=True) for name in row)

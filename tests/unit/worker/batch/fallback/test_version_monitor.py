@@ -4,12 +4,12 @@ from types import SimpleNamespace
 import pytest
 
 from heimdall.errors.jobs import InferenceFailed, NoCommonSignal, NonFiniteIq
+from heimdall.wire.job import JobHeaders
 from tests.support.graphs import record
 from tests.support.waiting import until
-from worker.batch.admission import VersionResults
-from worker.batch.answers import ComputedJob
 from worker.batch.fallback.canary import Canary
 from worker.batch.fallback.version_monitor import VersionAtFault, VersionMonitor
+from worker.batch.job import Job
 from worker.rollout.plan import Rollout
 from worker.telemetry.metrics import Metrics
 
@@ -30,7 +30,7 @@ class Desk:
         self.gate = asyncio.Event()
         self.metrics = Metrics()
         self.monitor = VersionMonitor(self.fail, self.evidence, self.metrics)
-        self.canaries = Canary(self.monitor.begin_to_fail, self.metrics, 1.0)
+        self.canaries = Canary(self.metrics, 1.0)
         self.rollout = Rollout(Version("1"), Version("2"), 50.0)
 
     async def fail(self, version, reason):
@@ -49,8 +49,14 @@ class Desk:
     def canary(self, samples, rescued):
         """Report a canary batch of `samples` jobs. `rescued` of them had to be rerun on the production model."""
         canary = self.rollout.canary
-        handed_over = job(self.rollout.primary, first_attempt=VersionResults(canary, [bad()]))
-        self.canaries.judge(canary, [handed_over] * rescued + [job(canary)] * (samples - rescued))
+        handed_over = job(self.rollout.primary, canary_attempt=job(canary, bad()))
+        self.judge_canary([handed_over] * rescued + [job(canary)] * (samples - rescued))
+
+    def judge_canary(self, jobs):
+        """Judge the canary by these jobs, and roll it back if it is faulty, as the pipeline does."""
+        canary, punctual = self.rollout.canary, SimpleNamespace(timeout=None, excuses=lambda *_: False)
+        if reason := self.canaries.judge(canary, jobs, punctual):
+            self.monitor.begin_rollback(canary, reason)
 
     def failures(self, version):
         """Return the number of failed batch items counted for a model version."""
@@ -63,9 +69,10 @@ async def desk():
     return Desk()
 
 
-def job(version, error=None, first_attempt=None):
-    """Build a job with one item."""
-    return ComputedJob(SimpleNamespace(version=version, first_attempt=first_attempt), [error], error)
+def job(version, result=None, canary_attempt=None):
+    """Build a job with one item, and its fix or error."""
+    spec = SimpleNamespace(headers=JobHeaders())
+    return Job(None, spec, b"", version, results=[result], canary_attempt=canary_attempt)
 
 
 def bad():
@@ -101,7 +108,7 @@ async def test_only_one_rollback_runs_at_a_time(desk):
     await asyncio.sleep(0)
     assert len(desk.failed) == 1
     desk.gate.set()
-    await until(lambda: not desk.monitor._failing)
+    await until(lambda: not desk.monitor._rollbacks)
     with pytest.raises(VersionAtFault):
         await desk.monitor.judge_production(batch, desk.rollout)
     await asyncio.sleep(0)
@@ -192,6 +199,6 @@ async def test_signal_missed_by_canary_counts_as_a_failure_only_if_production_mo
     production, canary = desk.rollout.versions
     contract = SimpleNamespace(needs_arrivals=needs_arrivals, checks=[SimpleNamespace(flag=flag) for flag in checks])
     production.model = SimpleNamespace(contract=contract)
-    handed_over = job(production, first_attempt=VersionResults(canary, [NoCommonSignal("noise")]))
-    desk.canaries.judge(canary, [ComputedJob(handed_over.job, [SimpleNamespace(flags=flags)], None)])
+    handed_over = job(production, SimpleNamespace(flags=flags), canary_attempt=job(canary, NoCommonSignal("noise")))
+    desk.judge_canary([handed_over])
     assert desk.failures("2") == failures

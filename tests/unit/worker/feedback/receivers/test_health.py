@@ -61,8 +61,8 @@ def answers(model, made):
 def scenes(model, count, seed, fault=None, **transmitters):
     """Locate simulated jobs, and measure their receivers."""
     made = [with_fault(job, fault) for job in jobs(count, seed, **transmitters)]
-    computed = [answer.computed for answer in answers(model, made)]
-    return [scene_of(job.job.spec.recording, 0, job.results[0]) for job in computed if job]
+    computed = [answer.located for answer in answers(model, made)]
+    return [scene_of(job.spec.recording, 0, job.results[0]) for job in computed if job]
 
 
 class Desk:
@@ -278,8 +278,8 @@ def uplinks(count, seed, late=None):
             for k in np.argsort(distances_m)[: rng.choice([3, 4, 5, 6], p=[0.8, 0.08, 0.07, 0.05])]
         ]
         messages.append(Message(body=json.dumps({"receivers": receivers}).encode(), content_type="application/json"))
-    computed = [answer.computed for answer in located(version("builtin"), *messages) if answer.computed]
-    return [scene_of(job.job.spec.recording, 0, job.results[0]) for job in computed]
+    computed = [answer.located for answer in located(version("builtin"), *messages) if answer.located]
+    return [scene_of(job.spec.recording, 0, job.results[0]) for job in computed]
 
 
 @pytest.mark.slow
@@ -470,7 +470,7 @@ def test_a_receiver_that_makes_a_job_unfamiliar_is_named_and_noise_alone_is_refu
     """The others still give a fix."""
     (job,) = jobs(1, 0, transmitters=1)
     noise = job[0], np.random.default_rng(0).normal(0, 20, len(job[1])).astype(np.int8).tobytes()
-    sound, one, every = (json.loads(a.outcome.body) for a in answers("network", [job, with_fault(job, "noise"), noise]))
+    sound, one, every = (json.loads(a.body) for a in answers("network", [job, with_fault(job, "noise"), noise]))
     assert "unfamiliar" not in sound["flags"]
     assert NAME in one["warnings"][0]["detail"]
     assert (every["code"], every["reason"]) == ("receiver_mismatch", "out_of_distribution")
@@ -480,11 +480,11 @@ def test_a_dead_channel_is_left_out_as_if_it_were_absent():
     """The fix is that of the job without the receiver, and the reply names it, also if it comes from the cache."""
     (job,) = jobs(1, 0, transmitters=1)
     dead, absent = answers("network", [with_fault(job, "dead"), with_fault(job, "absent")])
-    result, expected = json.loads(dead.outcome.body), json.loads(absent.outcome.body)
+    result, expected = json.loads(dead.body), json.loads(absent.body)
     assert (result["position"], result["flags"]) == (pytest.approx(expected["position"]), expected["flags"])
     assert result["receivers_used"] == expected["receivers_used"]
     assert [entry["id"] for entry in result["receivers_ignored"]] == [NAME]
-    rows = dead.computed.results[0].output.rows
+    rows = dead.located.results[0].output.rows
     assert type(rows).from_json(json.loads(json.dumps(rows.to_json()))) == rows
 
 
@@ -496,4 +496,4 @@ def test_dead_channels_stay_in_golden_vectors_but_a_job_of_zeros_is_refused():
     golden = model.contract.golden[0].model_copy(update={"sigmf": metadata, "body": b64encode(body).decode()})
     assert model.reproduce(golden)[2].rows.ignored == ()
     (silence,) = answers("network", [(metadata, bytes(len(body)))])
-    assert "all samples are zero" in json.loads(silence.outcome.body)["detail"]
+    assert "all samples are zero" in json.loads(silence.body)["detail"]

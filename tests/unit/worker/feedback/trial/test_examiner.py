@@ -13,7 +13,6 @@ from heimdall.numerics.geo.wgs84 import metres_per_degree
 from tests.support.graphs import Shape, load, tone
 from tests.support.incoming_messages import sigmf_message
 from tests.support.runs import admitted, computed
-from worker.batch.admission import VersionResults
 from worker.batch.plan import ComputeLimits
 from worker.feedback.trial import examiner
 from worker.feedback.trial.examiner import Examiner
@@ -71,7 +70,7 @@ class Desk:
 
     async def compare(self, jobs, shadow):
         """Offer production's jobs to a shadow, and wait for the comparison."""
-        self.offer(jobs, Rollout(jobs[0].job.version, shadow=shadow))
+        self.offer(jobs, Rollout(jobs[0].version, shadow=shadow))
         await self.idle()
 
     async def idle(self):
@@ -125,11 +124,11 @@ async def test_shadow_identical_to_production_shows_no_divergence(desk, producti
 
 
 async def test_shadow_run_does_not_change_job_timings(desk, production, candidate):
-    """Running the shadow model does not change a job's timings, which are the only mutable part of a computed job."""
+    """Running the shadow model does not change a job's timings."""
     jobs = answered(production, sigmf_message(1))
-    before = jobs[0].job.times.seconds
+    before = jobs[0].times.seconds
     await desk.compare(jobs, candidate)
-    assert jobs[0].job.times.seconds == before
+    assert jobs[0].times.seconds == before
 
 
 async def test_a_canary_is_compared_on_its_own_jobs_and_on_those_of_production(desk, production, candidate):
@@ -255,7 +254,7 @@ async def test_memory_of_each_inference_run_is_freed_before_the_next_starts(desk
     ("error", "failures"),
     [
         (NoCommonSignal("only noise"), 0),
-        (InferenceFailed("no answer within 3 s (HEIMDALL_CANARY_TIMEOUT_S)"), 0),
+        (InferenceFailed("no answer within 3 s", is_canary_timeout=True), 0),
         (InferenceFailed("NaN"), 1),
     ],
 )
@@ -264,7 +263,7 @@ async def test_a_job_that_production_took_over_counts_only_if_it_was_the_canarys
 ):
     """This production version locates anything, so it cannot tell that a rejection of noise was wrong."""
     (job,) = answered(production, sigmf_message(1))
-    taken_over = replace(job, job=replace(job.job, first_attempt=VersionResults(candidate, [error])))
+    taken_over = replace(job, canary_attempt=replace(job, version=candidate, results=[error]))
     desk.offer([taken_over], Rollout(production, candidate, 50.0))
     await desk.idle()
     assert desk.figures(candidate)["compared_no_fix_count"] == failures

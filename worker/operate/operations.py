@@ -100,7 +100,7 @@ class Operations:
 
     def rollbacks(self) -> list[Rollback]:
         """Return the rollback records of failed model versions that still have an alias in the registry."""
-        return self._swapper.rollbacks
+        return self._swapper.failures.rollbacks
 
     def refusals(self) -> dict[str, str]:
         """Return why the worker has not loaded a version that has a role in the registry, keyed by version."""

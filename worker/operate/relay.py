@@ -36,7 +36,6 @@ class RollbackRelay:
         self._swapper = swapper
         self._models = models
         self._readiness = readiness
-        self._known: set[Rollback] = set()
         self._sync_due = asyncio.Event()
         self._paused = False
 
@@ -53,16 +52,13 @@ class RollbackRelay:
     async def exchange(self) -> None:
         """Post and read rollback notices once. Redis errors are raised to the caller."""
         failures = self._swapper.failures
-        for rollback in failures.to_announce():
-            self._known.add(rollback)
+        for rollback in failures.announce():
             await self._board.post_notice(rollback.version, rollback.model_dump_json().encode())
-        notices = {Rollback.model_validate_json(notice) for notice in await self._board.notices(self._watched())}
-        for rollback in notices - self._known:
+        notices = [Rollback.model_validate_json(notice) for notice in await self._board.notices(self._watched())]
+        noticed_before = failures.noticed
+        for rollback in failures.hear(notices):
             self._follow(rollback)
-        expired = {rollback.version for rollback in self._known} - {rollback.version for rollback in notices}
-        self._known = {rollback for rollback in self._known | notices if rollback.version not in expired}
-        for version in expired:
-            failures.reported.pop(version, None)
+        if noticed_before - failures.noticed:  # A notice has expired, so the registry decides again.
             self._sync_due.set()
 
     async def follow_registry(self) -> None:
@@ -85,12 +81,11 @@ class RollbackRelay:
         rollout = self._models.current
         serving = [version.label for version in rollout.versions] if rollout else []
         named = (self._swapper.named or {}).values()
-        return sorted({*serving, *named, *(rollback.version for rollback in self._known)})
+        return sorted({*serving, *named, *self._swapper.failures.noticed})
 
     def _follow(self, rollback: Rollback) -> None:
         """Apply another worker's rollback. If the production version failed, pause until its predecessor is loaded."""
         log.warning("model.rollback_followed", version=rollback.version, reason=rollback.reason)
-        self._swapper.failures.reported[rollback.version] = rollback
         self._sync_due.set()
         if (rollout := self._models.current) is None:
             return

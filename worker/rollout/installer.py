@@ -50,12 +50,13 @@ class Installer:
         primary = await self._source.version(plan.primary, self._models.current)
         optional = [await self._load_optional(record, primary, failed) for record in (plan.canary, plan.shadow)]
         # Loading can take minutes. The plan must not reinstate a version that has failed in the meantime.
-        if (reason := self._failures.reason(primary.label)) is not None:
+        if (reason := self._failures.pending_reason(primary.label)) is not None:
             raise ModelRejected(f"the production version {primary.label} failed during the change: {reason}")
         if self.at_fault:  # Failures are counted per object, so a copy gives a retried version a clean record.
             primary = replace(primary)
         canary, shadow = (
-            version if version and self._failures.reason(version.label) is None else None for version in optional
+            version if version and self._failures.pending_reason(version.label) is None else None
+            for version in optional
         )
         rollout = plan.with_versions(primary, canary, shadow)
         served = plan.with_versions(

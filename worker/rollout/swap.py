@@ -14,7 +14,6 @@ import structlog
 from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
 
 from heimdall.errors import HeimdallError, ModelRejected
-from heimdall.wire.control import Rollback
 from worker.rollout.failures import FailedVersions
 from worker.rollout.installer import Installer, Refused
 from worker.rollout.load.version_source import VersionSource
@@ -28,7 +27,6 @@ from worker.rollout.plan import (
     describe,
     plan_rollout,
     planned_parts,
-    rollbacks_in,
     version_before,
 )
 from worker.rollout.start_up import StartUp
@@ -66,7 +64,6 @@ class Swapper:
         self._on_changed = on_changed
         self._lock = asyncio.Lock()
         self._named: dict[str, str] | None = None
-        self._rolled_back: dict[str, Rollback] = {}
         self._previous: VersionRecord | None = None
         self._view: RegistryView | None = None  # As last read, with the rollbacks that it did not show yet.
         self._recorded: str | None = None  # The version of which the registry was last told that it serves.
@@ -82,13 +79,8 @@ class Swapper:
         """
         if self._named is None:
             return None
-        failed = {rollback.version for rollback in self.rollbacks}
+        failed = {rollback.version for rollback in self.failures.rollbacks}
         return {role: version for role, version in self._named.items() if role == PRODUCTION or version not in failed}
-
-    @property
-    def rollbacks(self) -> list[Rollback]:
-        """The rollback records of the failed versions that still have an alias."""
-        return list((self.failures.pending | self._rolled_back).values())
 
     @property
     def refusals(self) -> dict[str, str]:
@@ -173,7 +165,7 @@ class Swapper:
         async with self._lock:
             if again:
                 self._source.forget_refusals()
-                self.failures.reported.clear()  # An operator may have removed the mark.
+                self.failures.overrule_notices()
             try:
                 description = await self._sync(expect)
             except (ModelRejected, Unavailable) as error:
@@ -243,10 +235,6 @@ class Swapper:
         self.trouble = str(error)
         self._metrics.swaps.labels("failed").inc()
 
-    async def _mark_failures(self) -> None:
-        self._rolled_back |= self.failures.pending  # Keep reporting them until a poll shows their tags.
-        await self.failures.mark()
-
     async def _sync(self, expect: str | None) -> str:
         view = await self._read_registry()
         plan = plan_rollout(view)
@@ -267,13 +255,11 @@ class Swapper:
 
     async def _read_registry(self) -> RegistryView:
         """Read the registry, and take over its pause and its rollbacks. Return it with the pending rollbacks too."""
-        await self._mark_failures()
+        await self.failures.tag()
         view = await asyncio.to_thread(self._source.registry.view)
         self._on_changed(view.paused)
-        # A pending rollback stays until the next reading, even if its notice expires before that.
-        self._rolled_back = self.failures.pending | {rollback.version: rollback for rollback in rollbacks_in(view)}
         self._named = planned_parts(view) or dict(view.aliases)
-        self._view = self.failures.marked(view)
+        self._view = self.failures.reconcile(view)
         self._previous = version_before(self._view)
         return self._view
 
@@ -298,7 +284,7 @@ class Swapper:
         """
         refused = [(record, error) for record, error in failed if isinstance(error, ModelRejected)]
         self.failures.note({record.version: str(error) for record, error in refused if record.digest is not None})
-        await self._mark_failures()
+        await self.failures.tag()
         text = "; ".join(f"{record.alias} version {record.version}: {error}" for record, error in failed)
         raise ModelRejected(text) if refused else Unavailable(text)
 

@@ -61,7 +61,9 @@ async def test_rollback_notice_stops_a_canary_when_the_registry_is_read_only(sit
     await exchange(site)
     await follower.swapper.sync(again=False)
     assert follower.serving == {"production": "2"}
-    assert [(rollback.version, rollback.reason) for rollback in follower.swapper.rollbacks] == [("3", "gives NaN")]
+    assert [(rollback.version, rollback.reason) for rollback in follower.swapper.failures.rollbacks] == [
+        ("3", "gives NaN")
+    ]
 
 
 async def test_stale_notice_does_not_stop_a_restarted_canary(site):
@@ -71,7 +73,7 @@ async def test_stale_notice_does_not_stop_a_restarted_canary(site):
     for worker in site.workers:
         await worker.follow()
     await exchange(site)
-    assert [(worker.serving["canary"], worker.swapper.rollbacks) for worker in site.workers] == [("3", [])] * 2
+    assert [(worker.serving["canary"], worker.swapper.failures.rollbacks) for worker in site.workers] == [("3", [])] * 2
 
 
 async def test_worker_follows_the_registry_after_a_rollback_notice_expires(site):

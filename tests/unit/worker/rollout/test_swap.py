@@ -521,9 +521,9 @@ async def test_canary_is_no_longer_expected_while_its_rollback_is_on_the_way_to_
     if failed_here:
         await world.swapper.fail(world.models.current.canary, "5 of 5")
     else:
-        world.swapper.failures.reported["2"] = rollback_now("2", "5 of 5")
+        world.swapper.failures.hear([rollback_now("2", "5 of 5")])
         await world.swapper.sync(again=False)
-        del world.swapper.failures.reported["2"]  # Its notice has expired, and the next reading has not ended.
+        world.swapper.failures.hear([])  # Its notice has expired, and the next reading has not ended.
     assert world.serving == ("1", None, "3")
     assert world.swapper.named == {"production": "1", "shadow": "3"}
 
@@ -791,11 +791,11 @@ async def test_version_that_fails_during_a_swap_is_not_reinstated(part):
     await until(loading.is_set)
     at_fault = getattr(world.models.current, part)
     failing = asyncio.create_task(world.swapper.fail(at_fault, "5 of 5"))
-    await asyncio.sleep(0.01)
-    world.models._on_replaced = lambda: served.append(world.models.current.versions)
+    await until(lambda: world.swapper.failures.pending_reason(at_fault.label))
+    world.models._on_replaced = lambda: served.extend(version.label for version in world.models.current.versions)
     loaded.set()
     await asyncio.gather(changing, failing, return_exceptions=True)
-    assert not [versions for versions in served if at_fault in versions]
+    assert at_fault.label not in served
 
 
 async def test_all_versions_are_loaded_in_one_thread():

@@ -76,8 +76,7 @@ def make_app(gateway: Gateway) -> ASGIApp:
         version=_version(),
         description=_DESCRIPTION,
         lifespan=lifespan,
-        docs_url=None,
-        redoc_url=None,
+        docs=None,
         redirect_slashes=False,  # It would redirect to an address that clients of a proxy cannot reach.
     )
     _add_jobs(app, gateway)
@@ -89,7 +88,7 @@ def make_app(gateway: Gateway) -> ASGIApp:
     _add_description(app, secured=options.tokens is not None)
     served: ASGIApp = app  # Wrapped, because FastAPI would answer unexpected errors outside of its middlewares.
     if options.origins:
-        shared = CORSMiddleware(
+        served = CORSMiddleware(
             served,
             allow_origins=options.origins,
             allow_methods=["GET", "POST"],
@@ -102,9 +101,8 @@ def make_app(gateway: Gateway) -> ASGIApp:
                 *TRACE_HEADERS,
             ],
             expose_headers=["Retry-After"],
+            allow_private_network=True,
         )
-        shared.allow_private_network = True  # Not an argument, which Starlette before 0.51 does not know.
-        served = shared
     guarded = Guard(
         served,
         lambda host: options.tokens is not None or host in _LOOPBACK,

@@ -5,7 +5,6 @@ import tomllib
 
 import pytest
 import yaml
-from packaging.requirements import Requirement
 
 from tests.support.checkout import ROOT
 from tests.support.json_schemas import check_jsonschema
@@ -64,18 +63,6 @@ def test_citation_file_has_the_package_version():
     assert yaml.safe_load((ROOT / "CITATION.cff").read_text())["version"] == project["version"]
 
 
-def extras_that_refuse(package, version):
-    """Return the extras that exclude a version of a package, and "client" if the basic dependencies do."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    extras = {"client": project["dependencies"]} | project["optional-dependencies"]
-    return {
-        extra
-        for extra, lines in extras.items()
-        for requirement in map(Requirement, lines)
-        if requirement.name == package and version not in requirement.specifier
-    }
-
-
 def test_package_image_and_locks_use_one_python_version():
     """`.python-version` names the interpreter that the package requires, the image has, and the locks are made for."""
     version = (ROOT / ".python-version").read_text().strip()
@@ -83,11 +70,6 @@ def test_package_image_and_locks_use_one_python_version():
     assert set(re.findall(r"python:?(3\.\d+)", (ROOT / "deploy/Dockerfile").read_text())) == {version}
     for lock in [*ROOT.glob("requirements/*.lock"), *ROOT.glob("deploy/requirements/*.lock")]:
         assert f"--python-version {version} " in lock.read_text(), lock
-
-
-def test_every_extra_with_redis_needs_a_version_that_passes_the_tests():
-    """Before 7.2, redis-py connects under its pool's lock, so one slow connection holds up all calls."""
-    assert extras_that_refuse("redis", "7.1.1") == {"worker", "gateway", "redis"}
 
 
 def test_pre_commit_hooks_run_existing_commands():

@@ -1,6 +1,6 @@
-"""Tests of the lock file that `make demo` installs.
+"""Tests of the lock files that `make demo` and the image install.
 
-The packages go into the same environment that the tests use, and their dependencies are not resolved.
+The demo's packages go into the same environment that the tests use, and their dependencies are not resolved.
 """
 
 import tomllib
@@ -39,3 +39,8 @@ def test_demo_lock_has_runtime_dependencies_but_no_dev_tools():
 def test_demo_lock_versions_match_the_development_lock():
     """Installing one lock file never replaces a package that the other installed."""
     assert locked("demo.lock") <= locked("dev.lock")
+
+
+def test_image_ships_the_tested_versions_except_of_numpy():
+    """Numba holds NumPy back in the development lock. Any further difference would ship with few tests."""
+    assert {name for name, _ in locked("worker.lock") - locked("dev.lock")} <= {"numpy"}

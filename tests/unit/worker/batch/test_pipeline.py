@@ -24,6 +24,7 @@ from tests.support.networks import Layout
 from tests.support.runs import counter, delivered
 from tests.support.waiting import until
 from worker.batch import settle as settling
+from worker.batch.executor import Executor
 from worker.batch.fallback.fault_check import FaultCheck
 from worker.batch.fallback.version_monitor import VersionMonitor
 from worker.batch.pipeline import Pipeline
@@ -574,6 +575,28 @@ async def test_batch_item_larger_than_the_memory_budget_is_rejected(line, good):
     await line.run("c")
     assert line.settler.answered["c"].error == "too_large"
     assert str(needed).encode() in line.settler.answered["c"].body
+
+
+async def test_batches_wait_for_memory_instead_of_exceeding_the_budget(line, good, monkeypatch):
+    """The budget has room for the features of one job, so each batch's run must end before the next one is filled."""
+    steps = []
+
+    def noting(name):
+        step = getattr(Executor, name)
+
+        async def noted(*arguments):
+            await asyncio.sleep(0)
+            steps.append(name)
+            return await step(*arguments)
+
+        return noted
+
+    for name in ("fill", "infer"):
+        monkeypatch.setattr(Executor, name, noting(name))
+    line.models.replace(Rollout(good))
+    line.limit(memory_bytes=16 * len(LOUD) // 8 + 2 * good.model.plan.item_bytes(len(LOUD) // 8))
+    await asyncio.gather(*map(line.run, names(3)))
+    assert steps == ["fill", "infer"] * 3
 
 
 async def test_large_job_is_abandoned_when_the_broker_connection_is_lost(line, good):

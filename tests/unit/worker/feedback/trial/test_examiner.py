@@ -10,6 +10,7 @@ from structlog.testing import capture_logs
 from heimdall.errors.jobs import InferenceFailed, NoCommonSignal
 from heimdall.inference.runs import Run
 from heimdall.numerics.geo.wgs84 import metres_per_degree
+from tests.support.evidence import Evidence
 from tests.support.graphs import Shape, load, tone
 from tests.support.incoming_messages import sigmf_message
 from tests.support.runs import admitted, computed
@@ -39,15 +40,6 @@ def candidate(tmp_path_factory):
 def answered(version, *messages):
     """Run the messages through a model version, and return the computed jobs."""
     return computed(admitted(version, *messages))
-
-
-class Evidence(dict):
-    """The fleet's shared evidence, in memory."""
-
-    async def update(self, name, change):
-        """Change a value, and return the verdict."""
-        self[name], verdict = change(self.get(name, b""))
-        return verdict
 
 
 class Desk:

@@ -6,6 +6,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.numerics.geo.paths import METRES_PER_NS, path_length_m
+from heimdall.numerics.geo.position_fit import refit
 from heimdall.numerics.geo.receiver_geometry import directions
 from heimdall.numerics.geo.wgs84 import degree_lengths_m
 from heimdall.output.places import Position, surface
@@ -60,8 +61,7 @@ def _misfit_m(positions: NDArray[np.float64], ranges_m: NDArray[np.float64], sta
             break
         residuals_m = ranges_m - path_length_m((latitude, longitude, 0), (positions[:, 0], positions[:, 1], 0))
         least_m = min(least_m, float(residuals_m.std()))
-        slopes = np.column_stack([-directions(latitude, longitude, positions.tolist()), np.ones(len(positions))])
-        east_m, north_m, _ = np.linalg.lstsq(slopes, residuals_m)[0]
+        east_m, north_m = refit(directions(latitude, longitude, positions.tolist()), residuals_m).shift
         north_per_degree_m, east_per_degree_m = degree_lengths_m(latitude)
         latitude, longitude = latitude + north_m / north_per_degree_m, longitude + east_m / east_per_degree_m
     return least_m

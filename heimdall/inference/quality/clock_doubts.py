@@ -13,6 +13,7 @@ import numpy as np
 from heimdall.inference.model.outputs import Estimate
 from heimdall.inference.quality.evidence import Evidence
 from heimdall.numerics.geo.paths import METRES_PER_NS, SPEED_IN_AIR_M_S
+from heimdall.numerics.geo.position_fit import refit
 from heimdall.numerics.geo.receiver_geometry import HARMFUL_SIGMAS, directions, range_sigma_m
 from heimdall.numerics.geo.rounding import harmful_rounding
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS
@@ -105,8 +106,7 @@ def _drift(
         return
     if not is_inconsistent and len(heard) == len(evidence.in_use):
         # The offsets may also come from the tuners alone, or from motion. Neither delays the samples.
-        slopes = np.column_stack([directions(*fix[:2], evidence.places), np.ones(len(heard))])
-        residuals_m = errors_m - slopes @ np.linalg.lstsq(slopes, errors_m)[0]
+        residuals_m = refit(directions(*fix[:2], evidence.places), errors_m).residuals
         if np.linalg.norm(residuals_m) > _CONTRADICTING_SIGMAS * sigma_m:
             return
         may_be_motion = len(heard) > FEWEST_RECEIVERS or np.abs(rates_m_s).max() < _ROAD_SPEED_M_S

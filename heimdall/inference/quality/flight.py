@@ -63,7 +63,10 @@ def _gain_by_height(evidence: Evidence, fix: Estimate) -> float:
 
 
 def _unexplained(values: list[float], regressors: list[list[float]]) -> list[float]:
-    """Return the residuals of a least-squares fit, by Gram-Schmidt. For a few values, Python is faster than numpy."""
+    """Return the residuals of a least-squares fit, by Gram-Schmidt.
+
+    `position_fit.refit` gives the same, but for a few values numpy's overhead would double the time of this check.
+    """
     if not regressors:
         return values
     first, *others = regressors

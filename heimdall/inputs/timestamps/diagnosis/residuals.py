@@ -14,6 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.inference.features.propagation import PathPrior, path_prior
+from heimdall.numerics.geo.position_fit import refit
 from heimdall.numerics.geo.receiver_geometry import Floats
 from heimdall.numerics.geo.sites import FEWEST_RECEIVERS, east_north_up_m, longest_baseline_ns
 from heimdall.wire.job import Arrival, Arrivals
@@ -175,10 +176,7 @@ def refit_matrix(arrivals: Sequence[Arrival], fix: tuple[float, float, float]) -
     """Return the matrix that turns errors in nanoseconds into residuals in sigmas, by least squares around the fix."""
     towards = east_north_up_m([arrival.geolocation.coordinates for arrival in arrivals], fix)
     towards /= np.maximum(np.linalg.norm(towards, axis=1, keepdims=True), np.finfo(float).tiny)
-    sigmas_ns = np.array(list(map(sigma_ns, arrivals)))
-    slopes = np.column_stack([towards[:, :2], np.ones(len(arrivals))]) / sigmas_ns[:, np.newaxis]
-    errors = np.diag(1 / sigmas_ns)
-    return np.asarray(errors - slopes @ np.linalg.lstsq(slopes, errors)[0])
+    return refit(towards[:, :2], np.eye(len(arrivals)), list(map(sigma_ns, arrivals))).residuals
 
 
 def _spent_on_height(prior: PathPrior, path: Mapping[str, Any]) -> float:

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import numpy as np
-from geographiclib.geodesic import Geodesic
+
+from heimdall.numerics.geo.wgs84 import distance_m
 
 Message = Mapping[str, str]
 Run = Callable[[Sequence[str]], str]
@@ -93,7 +94,7 @@ def _scored(result: Mapping[str, Mapping[str, float]], message: Message) -> Loca
     if "position" not in result:
         return Located(np.inf, inconsistent=False)
     fix, truth = result["position"], (float(message["latitude"]), float(message["longitude"]))
-    error_m = Geodesic.WGS84.Inverse(fix["latitude"], fix["longitude"], *truth)["s12"]
+    error_m = distance_m(fix["latitude"], fix["longitude"], *truth)
     return Located(error_m, "inconsistent" in result["flags"])
 
 

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import numpy as np
-from geographiclib.geodesic import Geodesic
 from numpy.typing import NDArray
 from scipy import fft
 
@@ -24,6 +23,7 @@ from heimdall import Calibration, Capture, LocalizationResult, Point, locate, re
 from heimdall.inputs.calibration.fit import fit_clocks
 from heimdall.inputs.calibration.references import from_capture
 from heimdall.numerics.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.numerics.geo.wgs84 import distance_m
 from heimdall.numerics.signal.resampling import resample
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns
 
@@ -70,7 +70,7 @@ def record(source: Sequence[float], start_s: float, clocks: Clocks, seed: int, *
     for place, offset_s, drift in zip(PLACES, *clocks, strict=True):
         echo = 0.3 * np.exp(2j * np.pi * (random.random() - frequency_hz * random.exponential(0.3e-6)))
         heard = fft.ifft(spectrum * (1 + echo)).astype(np.complex64)
-        early_s = offset_s + drift * start_s + Geodesic.WGS84.Inverse(*source, *place)["s12"] / SPEED_IN_AIR_M_S
+        early_s = offset_s + drift * start_s + distance_m(source[0], source[1], *place) / SPEED_IN_AIR_M_S
         row = resample(heard[None], RATE, RATE * (1 + drift), first=(_MARGIN_S - early_s) * RATE, count=count)[0]
         tuned = row / row.std() * np.exp(-2j * np.pi * drift * CENTRE_HZ / RATE * np.arange(count))
         rows.append(0.1 * (tuned + (random.normal(size=count) + 1j * random.normal(size=count)) * 0.1 / np.sqrt(2)))
@@ -108,7 +108,7 @@ def calibrated(parts: Sequence[Capture]) -> Capture:
 
 def error_m(result: LocalizationResult, truth: Sequence[float]) -> float:
     """Return the distance in metres from a fix to the true position."""
-    return float(Geodesic.WGS84.Inverse(result.position.latitude, result.position.longitude, *truth)["s12"])
+    return distance_m(result.position.latitude, result.position.longitude, *truth)
 
 
 def compare(seed: int) -> tuple[float, float]:

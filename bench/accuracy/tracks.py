@@ -4,7 +4,6 @@ python -m bench.accuracy.tracks
 """
 
 import csv
-import math
 import os
 from collections.abc import Iterator
 from itertools import groupby
@@ -12,11 +11,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import numpy as np
-from geographiclib.geodesic import Geodesic
 
 from heimdall import Track
-from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.scoring import Scores
+from heimdall.numerics.geo.wgs84 import destination, wgs84_to_enu
 from heimdall.numerics.tracking.imm import Array
 
 ORIGIN: Final = (45.0, 7.7)
@@ -62,7 +60,7 @@ def score(sources: list[Series]) -> tuple[Scores, Scores]:
         track = Track()
         for time_s, fix_m, truth_m, covariance in zip(*series, strict=True):
             point = track.update(time_s, *_place(fix_m), covariance)
-            errors.append(np.ravel(offset_m(*np.array([point.latitude, point.longitude, *_place(truth_m)])[:, None])))
+            errors.append(wgs84_to_enu(point.latitude, point.longitude, *_place(truth_m)))
             covariances.append(point.covariance_m2)
     raw_m = np.concatenate([series.truth_m - series.fixes_m for series in sources])
     raw = Scores(raw_m, np.concatenate([series.covariances_m2 for series in sources]))
@@ -70,8 +68,7 @@ def score(sources: list[Series]) -> tuple[Scores, Scores]:
 
 
 def _place(position_m: Array) -> tuple[float, float]:
-    line = Geodesic.WGS84.Direct(*ORIGIN, math.degrees(math.atan2(*position_m)), math.hypot(*position_m))
-    return line["lat2"], line["lon2"]
+    return destination(*ORIGIN, *position_m)
 
 
 def main() -> None:

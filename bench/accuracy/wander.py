@@ -19,11 +19,11 @@ from numpy.typing import NDArray
 from scipy.interpolate import CubicSpline
 
 from heimdall import Arrival, Arrivals, Calibration, LocalizationResult, Locator, Point, Transmitter
-from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.scoring import Scores
 from heimdall.inputs.calibration.fit import fit_clocks
 from heimdall.inputs.calibration.references import from_arrivals
 from heimdall.numerics.geo.paths import travel_time_s
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.wire.time import NANOSECONDS
 
 PLACES: Final = np.array([(45.45013, 7.60027), (44.75031, 8.20019), (44.80007, 7.05023)])
@@ -99,7 +99,7 @@ def scores(jobs: list[tuple[Point, Arrivals]]) -> Scores:
     assert len(fixes) == len(jobs), "every job is located"
     found = np.array([(fix.position.latitude, fix.position.longitude) for fix in fixes])
     true = np.array([(place.latitude, place.longitude) for place, _ in jobs])
-    return Scores(np.column_stack(offset_m(*found.T, *true.T)), np.array([fix.covariance_m2 for fix in fixes]))
+    return Scores(np.column_stack(wgs84_to_enu(*found.T, *true.T)), np.array([fix.covariance_m2 for fix in fixes]))
 
 
 def coverage_by_age(clocks: Callable[[np.random.Generator], Errors], scenes: int, interval_s: float) -> list[float]:

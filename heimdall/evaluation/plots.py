@@ -12,11 +12,11 @@ import numpy as np
 
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.evaluation.comparison import Comparison, Pair
-from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.report import Evaluation
 from heimdall.evaluation.scoring import Array
 from heimdall.infra.whole_files import holds_something_else
 from heimdall.numerics.geo.ellipse import chi_square_scale
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.wire.text import printable
 
 if TYPE_CHECKING:
@@ -251,7 +251,7 @@ def _places(evaluation: Evaluation) -> tuple[Array, Array]:
     """Return the true and estimated positions, in metres east and north of the median true position."""
     truth_deg = np.array([(scene.truth.latitude, scene.truth.longitude) for scene in evaluation.located])
     middle = np.median(truth_deg, axis=0)
-    truth_m = np.column_stack(offset_m(middle[0], middle[1], truth_deg[:, 0], truth_deg[:, 1]))
+    truth_m = np.column_stack(wgs84_to_enu(middle[0], middle[1], truth_deg[:, 0], truth_deg[:, 1]))
     return truth_m, truth_m - evaluation.scores.offset_m
 
 

@@ -7,9 +7,9 @@ from pydantic import BaseModel, ConfigDict
 
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.errors.message import for_command
-from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.labels import Label
 from heimdall.evaluation.scoring import Scores
+from heimdall.numerics.geo.wgs84 import wgs84_to_enu
 from heimdall.wire.geo import Point
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import Coordinates, Fix, ModelReference
@@ -82,7 +82,7 @@ def scores_of(scenes: Sequence[LocatedScene]) -> Scores:
     """Score each test case's fix against its true position, keeping the order."""
     fixes = np.array([(scene.position.latitude, scene.position.longitude) for scene in scenes]).reshape(-1, 2)
     truths = np.array([(scene.truth.latitude, scene.truth.longitude) for scene in scenes]).reshape(-1, 2)
-    east_m, north_m = offset_m(fixes[:, 0], fixes[:, 1], truths[:, 0], truths[:, 1])
+    east_m, north_m = wgs84_to_enu(fixes[:, 0], fixes[:, 1], truths[:, 0], truths[:, 1])
     covariances = np.array([scene.covariance_m2 for scene in scenes], np.float64).reshape(-1, 2, 2)
     covariances += np.multiply.outer([scene.truth_sigma_m**2 for scene in scenes], np.eye(2))
     return Scores(np.column_stack([east_m, north_m]), covariances)

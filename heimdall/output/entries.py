@@ -5,9 +5,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from geographiclib.geodesic import Geodesic
-
 from heimdall.inputs.job.capture import Capture
+from heimdall.numerics.geo.wgs84 import geodesic_between
 from heimdall.numerics.tracking.track import TrackPoint
 from heimdall.output.event_data import Located, largest_ellipse, track_time
 from heimdall.output.places import Position
@@ -26,12 +25,13 @@ class Mark(NamedTuple):
 
     def seen_from(self, fix: Fix) -> tuple[float, bool]:
         """Return the site's distance from a fix in metres, and whether the fix's largest ellipse contains the site."""
-        line = Geodesic.WGS84.Inverse(fix.position.latitude, fix.position.longitude, *self.at)
+        line = geodesic_between(fix.position.latitude, fix.position.longitude, *self.at)
         ellipse = largest_ellipse(fix)
-        off_axis = math.radians(line["azi1"] - ellipse.azimuth_deg)
+        distance_m = math.hypot(line.east_m, line.north_m)
+        off_axis = math.atan2(line.east_m, line.north_m) - math.radians(ellipse.azimuth_deg)
         major_m, minor_m = ellipse.semi_major_m, ellipse.semi_minor_m
         reach = math.hypot(minor_m * math.cos(off_axis), major_m * math.sin(off_axis))
-        return line["s12"], line["s12"] * reach < major_m * minor_m
+        return distance_m, distance_m * reach < major_m * minor_m
 
     def compared_with(self, fix: Fix) -> str:
         """Describe how far the site is from a fix, and whether it lies inside the fix's largest ellipse."""

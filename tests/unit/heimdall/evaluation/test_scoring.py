@@ -1,54 +1,17 @@
-"""Tests for evaluation metrics: distances, scores, confidence intervals and pass/fail conditions."""
+"""Tests for evaluation metrics: scores, confidence intervals and pass/fail conditions."""
 
 import math
 import tracemalloc
 
 import numpy as np
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
-from pyproj import Geod
 from scipy import stats
 
 from heimdall.errors import CaptureError
 from heimdall.evaluation.gate import parse_gate
-from heimdall.evaluation.geodesic import offset_m
 from heimdall.evaluation.intervals import Resamples, bootstrap, wilson
 from heimdall.evaluation.report import METRICS
 from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
-from heimdall.numerics.geo.wgs84 import wgs84_to_enu
-
-LATITUDES = st.floats(-90, 90)
-LONGITUDES = st.floats(-180, 180)
-
-
-@given(LATITUDES, LONGITUDES, LATITUDES, st.floats(-170, 170))
-def test_distance_between_two_positions_matches_the_geodesic(
-    latitude: float, longitude: float, other: float, turn: float
-) -> None:
-    """Distances match Karney's geodesics to 1 mm, including across the antimeridian and at the poles."""
-    east_m, north_m = offset_m(latitude, longitude, other, longitude + turn)
-    expected_m = Geod(ellps="WGS84").inv(longitude, latitude, longitude + turn, other)[2]
-    assert math.hypot(east_m, north_m) == pytest.approx(expected_m, abs=1e-3)
-
-
-@given(st.floats(-89, 89), LONGITUDES, st.floats(-0.5, 0.5), st.floats(-0.5, 0.5))
-def test_offset_matches_the_local_enu_frame(latitude: float, longitude: float, up: float, turn: float) -> None:
-    """The east and north offsets of a nearby point match those from `wgs84_to_enu`."""
-    point = (latitude, longitude, latitude + up, longitude + turn)
-    assert np.allclose(offset_m(*point), wgs84_to_enu(*point), atol=1e-3)
-
-
-def test_distance_to_the_antipode_is_half_the_circumference() -> None:
-    """A distance is returned even for antipodal points, where Vincenty's formula does not converge."""
-    east_m, north_m = offset_m(0.0, 0.0, [0.0, 0.3], [180.0, 179.7])
-    expected_m = np.array([Geod(ellps="WGS84").inv(0, 0, 180, 0)[2], Geod(ellps="WGS84").inv(0, 0, 179.7, 0.3)[2]])
-    assert np.allclose(np.hypot(east_m, north_m), expected_m, rtol=6e-3)
-
-
-def test_offset_between_identical_points_is_zero() -> None:
-    """A perfect fix has an error of zero."""
-    assert offset_m(45.0, 7.6, 45.0, 7.6) == (0.0, 0.0)
 
 
 @pytest.fixture(scope="module")

@@ -19,7 +19,6 @@ import typer.core
 import typer.main
 
 from heimdall_apps.cli import commands
-from heimdall_apps.cli.console.help_types import show_plain_types
 from heimdall_apps.cli.console.interrupts import terminating_as_ctrl_c
 from heimdall_apps.cli.console.messages import write_utf8
 from heimdall_apps.shadowing import why_worker_is_hidden
@@ -92,13 +91,10 @@ _COMPLETION: Final = ("install_completion", "show_completion")
 class LazyCommands(typer.core.TyperGroup):
     """A command group that imports each command only when it is called."""
 
-    def __init__(self, *args: Any, **options: Any) -> None:
-        super().__init__(*args, **options)
-        show_plain_types()
-
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command line."""
         write_utf8()
+        _without_python_types(self)
         with _lean_process(), terminating_as_ctrl_c(), _reporting_a_full_disk():
             return super().main(*args, **options)
 
@@ -150,7 +146,24 @@ class LazyCommands(typer.core.TyperGroup):
         for parameter in command.params:
             if parameter.name in _COMPLETION:  # They work, but belong to the help of `heimdall` itself.
                 parameter.hidden = True  # type: ignore[attr-defined]
+        _without_python_types(command)
         return command
+
+
+def _without_python_types(command: Any) -> None:
+    """Keep types such as `<bool>` and `<list[str]>` out of the help of a command and its subcommands.
+
+    An empty metavar hides a flag's type. Nothing hides an argument's, so arguments are described in the text instead.
+    """
+    help_option = command.get_help_option(typer.Context(command, help_option_names=["-h", "--help"]))
+    for parameter in (*command.params, help_option):
+        if isinstance(parameter, typer.core.TyperArgument):
+            parameter.hidden = True
+            command.help += f"\n\n{parameter.metavar}: {parameter.help}"
+        elif parameter.is_flag:
+            parameter.metavar = ""
+    for subcommand in getattr(command, "commands", {}).values():
+        _without_python_types(subcommand)
 
 
 @contextmanager

@@ -45,7 +45,7 @@ def test_help_shows_nothing_after_a_flag_or_an_argument():
     """Only an option with a value is followed by a placeholder. Typer would print `<bool>` and `<list[str]>`."""
     page = help_page("locate")
     assert re.search(r"--help +-h +Show this message", page)
-    assert re.search(r"FILE +Recordings", page)
+    assert re.search(r"FILE: Recordings", page)
     assert re.search(r"--map +FILE +Write a map", page)
 
 
@@ -62,7 +62,7 @@ def test_no_help_page_shows_a_python_type():
 def test_locate_help_shows_an_example_and_basic_options_first():
     """`locate --help` shows an example and the basic options before the broker options."""
     text = help_page("locate")
-    in_order = ["heimdall locate --local --receivers", "Arguments", "--time-sigma", "--csv", "--amqp-url"]
+    in_order = ["heimdall locate --local --receivers", "FILE: Recordings", "--time-sigma", "--csv", "--amqp-url"]
     assert sorted(in_order, key=text.index) == in_order
 
 

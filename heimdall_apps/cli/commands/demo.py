@@ -35,7 +35,9 @@ def demo(  # noqa: PLR0913 - a command's options
     network: Annotated[
         NetworkName,
         typer.Argument(
-            description="The simulated network: sixteen receivers around Torino, or seven in north-west Italy."
+            metavar="NETWORK",
+            description="`torino` (the default) has sixteen simulated receivers around Torino, and `northwest` has "
+            "seven in north-west Italy.",
         ),
     ] = NetworkName.TORINO,
     *,

@@ -119,7 +119,6 @@ def register(  # noqa: PLR0913 - a command's options
     if_empty: Annotated[
         bool, option("--if-empty", "Do nothing if the registered model already has a version.")
     ] = False,
-    embed: Annotated[bool, option("--embed", "Has no effect: external weights are always stored too.")] = False,  # noqa: ARG001
     url: Url = DEFAULT_URL,
 ) -> None:
     """Check a model, and register it with its digest and contract. A version of --name keeps its number."""

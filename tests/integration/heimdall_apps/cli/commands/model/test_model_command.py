@@ -278,7 +278,6 @@ def test_check_leaves_no_temporary_files(run: Run, model: Path, name: str, tmp_p
         ("register MODEL --metric accuracy=good", "it must be KEY=NUMBER"),
         ("register MODEL --metric accuracy=nan", "it must be KEY=NUMBER"),
         ("register MODEL --no-check --tracking-uri http://NOBODY", "the registry does not answer"),
-        ("register MODEL --embed --no-check --tracking-uri http://NOBODY", "the registry does not answer"),
         ("init none.onnx", "none.onnx: no such file"),
         ("init MODEL --like none.json", "none.json: no such file"),
         ("init MODEL --like MODEL", "not valid JSON"),
@@ -381,12 +380,11 @@ def with_weights_beside(model: Path, directory: Path) -> Path:
     return outside
 
 
-@pytest.mark.parametrize("options", [(), ("--embed",)])
-def test_register_stores_external_weights(run, model, tmp_path, tracking_uri, name, options):
+def test_register_stores_external_weights(run, model, tmp_path, tracking_uri, name):
     """`register` stores files that a worker can load, with the digest that `check` has shown."""
     outside = with_weights_beside(model, tmp_path / "outside")
     checked = json.loads(run("check", outside, "--json", "--max-batch", 2).stdout)
-    ran = run("register", outside, "--alias", "production", "--max-batch", 2, *options)
+    ran = run("register", outside, "--alias", "production", "--max-batch", 2)
     assert (checked["passed"], checked["digest"] in ran.stdout) == (True, True), ran.output
     assert ran.exit_code == 0, ran.output
     registry = Registry(tracking_uri, name)
@@ -472,7 +470,7 @@ def test_missing_or_out_of_folder_weights_are_refused(run: Run, model: Path, tmp
     """A weights file that is missing, or outside the model's folder, gives a one-line error."""
     outside = with_weights_beside(model, tmp_path / "outside")
     (tmp_path / "outside/outside.onnx.data").unlink()
-    ran = run("register", outside, "--embed")
+    ran = run("register", outside)
     assert (ran.exit_code, len(ran.stderr.strip().splitlines())) == (2, 1), ran.output
     assert "lacks the file 'outside.onnx.data'" in ran.stderr
     assert run("init", outside).exit_code == 0, "a draft needs the graph only"

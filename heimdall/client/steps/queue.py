@@ -1,7 +1,6 @@
 """Send requests to workers: build each job message, publish it through a client, and parse the reply."""
 
 import asyncio
-import logging
 import math
 import time
 from collections.abc import Mapping
@@ -13,12 +12,10 @@ from heimdall.client.steps.pipeline import Request
 from heimdall.client.steps.prepare import job_of
 from heimdall.client.steps.resample import resampled, should_resample
 from heimdall.client.transport.job_message import JobMessage, make_job
-from heimdall.client.transport.replies import RawReply, read_reply, unused_statements
+from heimdall.client.transport.replies import RawReply, read_reply
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.inputs.job.capture import Capture
 from heimdall.wire.result import JobResult
-
-logger = logging.getLogger(__name__)
 
 
 class Messenger(Protocol):
@@ -38,7 +35,6 @@ class QueueTransport:
     def __init__(self, messenger: Messenger) -> None:
         self._messenger = messenger
         self._resampling = asyncio.Lock()  # The recordings of one command share their files, which are read once.
-        self._warned_of: set[str] = set()
 
     def message(self, request: Request, options: Mapping[str, Any], **more: Any) -> JobMessage:
         """Build the job message for a request. Extra keyword arguments are passed to `make_job`."""
@@ -76,15 +72,8 @@ class QueueTransport:
         if expires:  # Encoding takes time, and the job must not expire before the call's timer, which starts only now.
             message = replace(message, headers={**message.headers, "deadline_ms": _deadline_ms(timeout)})
         reply = await self._messenger.ask(message, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
-        job = job_of(request.transmission)
-        result = read_reply(message.job_id, reply.content_type, reply.body, batch=is_batch(job))
-        if unused := [name for name in unused_statements(job, result) if name not in self._warned_of]:
-            self._warned_of.update(unused)
-            logger.warning(
-                "the workers' model does not use the transmitter's %s",
-                " and ".join(unused),
-            )
-        return result
+        batch = is_batch(job_of(request.transmission))
+        return read_reply(message.job_id, reply.content_type, reply.body, batch=batch)
 
 
 def _deadline_ms(timeout: float) -> int:

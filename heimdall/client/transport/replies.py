@@ -5,10 +5,9 @@ from dataclasses import dataclass
 from pydantic import BaseModel, ValidationError
 
 from heimdall.errors import BadReply, LocalizationError
-from heimdall.inputs.job.capture import Capture
-from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, Arrivals
+from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import BatchResult, Fix, JobResult, LocalizationResult
+from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 from heimdall.wire.validation import explain
 
 
@@ -38,26 +37,6 @@ def read_reply(job_id: str, content_type: str | None, body: bytes, *, batch: boo
     if answer.job_id != job_id:
         raise BadReply(f"the reply to job {job_id} contains another job's id, {answer.job_id}")
     return answer
-
-
-def unused_statements(job: Capture | Arrivals, answer: JobResult) -> list[str]:
-    """Return the transmitter properties that a job specified but the worker ignored.
-
-    The possible properties are the frequency band, the height and the propagation mode.
-    """
-    stated = job.transmitter
-    if stated is None:
-        return []
-    fixes = answer.predictions if isinstance(answer, BatchResult) else [answer]
-    fix = next((entry for entry in fixes if isinstance(entry, Fix)), None)
-    if fix is None or any(warning.code == "transmitter_ignored" for warning in fix.warnings):
-        return []
-    unused = {
-        "band": stated.band_hz is not None and fix.signal is None and isinstance(job, Capture),
-        "height": stated.height_m is not None and fix.path is None,
-        "propagation": stated.propagation not in {None, "ground"} and fix.path is None,
-    }
-    return [name for name, holds in unused.items() if holds]
 
 
 def _validate[Model: BaseModel](model: type[Model], job_id: str, body: bytes) -> Model:

@@ -224,9 +224,10 @@ def _hold_if_intact(directory: Path, record: VersionRecord, exits: ExitStack) ->
 
 def _is_intact(directory: Path, record: VersionRecord) -> bool:
     """Return whether the cached model and contract exist and match their digests."""
-    digest_file = directory / _CONTRACT_DIGEST  # Not written by earlier releases.
+    contract, digest_file = directory / CONTRACT_NAME, directory / _CONTRACT_DIGEST
     try:
-        if digest_file.exists() and digest_file.read_bytes() != file_digest(directory / CONTRACT_NAME).encode():
+        has_contract = contract.exists() or digest_file.exists()
+        if has_contract and digest_file.read_bytes() != file_digest(contract).encode():
             return False
         return find_change(directory, record) is None
     except OSError:

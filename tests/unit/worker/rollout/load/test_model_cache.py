@@ -305,13 +305,13 @@ def test_corrupt_cached_files_are_downloaded_again(cache, registry, home, name, 
     start()
 
 
-def test_files_cached_by_an_earlier_release_are_used(cache, registry, home):
-    """Earlier releases stored no contract digest, so a missing digest is tolerated."""
+def test_contract_without_its_digest_is_downloaded_again(cache, registry, home):
+    """Nothing else may show that a cached contract is whole."""
     use(cache, registry.record)
     (digest,) = (home / "heimdall").glob("*/contract.sha256")
     digest.unlink()
-    registry.away = True
-    assert use(cache, registry.record) == ["contract.json", "model.onnx"]
+    use(cache, registry.record)
+    assert (registry.downloads, digest.exists()) == (2, True)
 
 
 def test_cleanup_tolerates_a_folder_removed_by_another_worker(cache, registry, home, monkeypatch):

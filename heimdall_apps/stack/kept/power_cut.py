@@ -7,8 +7,8 @@ import os
 from pathlib import Path
 from typing import Final
 
-_APPENDED: Final = ("appendonlydir/*.incr.aof", "appendonly.aof")
-"""Glob patterns of Redis's append-only files, for version 7 onwards and for earlier versions."""
+_APPENDED: Final = "appendonlydir/*.incr.aof"
+"""Glob pattern of Redis's append-only files, relative to its data folder."""
 _WRITE_AHEAD_LOGS: Final = "*/*/*/*.wal"
 """Glob pattern of the quorum queue and metadata write-ahead logs, relative to RabbitMQ's data folder."""
 _LOG_HEADER_BYTES: Final = 5
@@ -21,7 +21,7 @@ def trim_zeros(directory: Path) -> None:
 
     Redis can load a truncated file, but not one that ends in zeros. No command is lost, since each ends in a newline.
     """
-    for file in (file for pattern in _APPENDED for file in directory.glob(pattern)):
+    for file in directory.glob(_APPENDED):
         os.truncate(file, _written_bytes(file))
 
 

@@ -7,6 +7,7 @@ from typing import Final, Self
 from heimdall.errors.option import Option
 from heimdall.wire.text import printable
 
+BEFORE_ADVICE: Final = " - "
 _CLAUSE_ENDS: Final = ("; ", ": ", ". ")
 
 
@@ -32,9 +33,37 @@ class Message(str):
         """Return the slots. Pickle's protocols 0 and 1 refuse a class with slots that only inherits this method."""
         return super().__getstate__()
 
+    def mentions(self, option: Option) -> bool:
+        """Return whether an option is among the parts, with or without a value."""
+        return any(isinstance(part, Option) and part.bare_flag == option.bare_flag for part in self.parts)
+
     def escaped(self) -> Message:
         """Return the message with the characters escaped that are unsafe to display."""
         return Message(*(part if isinstance(part, Option) else printable(part) for part in self.parts))
+
+
+class Advised(str):
+    """A text that says what happened and what to do, and keeps the two parts. The advice may be empty."""
+
+    __slots__ = ("advice", "finding")
+    finding: str
+    advice: str
+
+    def __new__(cls, finding: str, advice: str = "") -> Self:
+        """Join the parts."""
+        text = super().__new__(cls, f"{finding}{BEFORE_ADVICE}{advice}" if advice else finding)
+        text.finding, text.advice = finding, advice
+        return text
+
+    def __getstate__(self) -> object:
+        """Return the slots, for the same reason as `Message` does."""
+        return super().__getstate__()
+
+    @classmethod
+    def of(cls, error: BaseException) -> Advised:
+        """Return an exception's text. It has advice only if one of Heimdall's exceptions was given an `Advised`."""
+        text = getattr(error, "_message", None)
+        return text if isinstance(text, Advised) else cls(str(error))
 
 
 def _flattened(parts: Iterable[object]) -> Iterator[str | Option]:

@@ -17,6 +17,11 @@ class Option(NamedTuple):
     parameter: str
     query: str = ""
 
+    @property
+    def bare_flag(self) -> str:
+        """Its flag, without any value from `set_to`."""
+        return self.flag.partition(" ")[0]
+
     def set_to(self, number: float, typed: str | None = None) -> Option:
         """Return the option with a value, such as `--rate 2.4M` and `ReadOptions(sample_rate=2400000)`.
 

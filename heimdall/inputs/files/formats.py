@@ -20,7 +20,7 @@ from heimdall.inputs.files.readers.sdriq import is_sdriq, open_sdriq
 from heimdall.inputs.files.readers.wav import open_wav
 from heimdall.inputs.files.reading import ReadOptions, band_offsets
 from heimdall.inputs.files.recording import StoredCapture
-from heimdall.inputs.files.samples import implausible
+from heimdall.inputs.files.samples import UnreadableFile, implausible
 from heimdall.inputs.files.sidecars import missing
 from heimdall.inputs.files.sigmf.archive import open_archive
 from heimdall.inputs.files.sigmf.collection import open_collection
@@ -278,6 +278,7 @@ def check(source: Source) -> None:
     """Raise CaptureError, naming the file, if a recording's metadata are not valid for publishing."""
     try:
         checked_metadata(source.read(Stretch(0, 0, 1 / source.sample_rate), None))
+    except UnreadableFile:
+        raise
     except CaptureError as error:
-        named = str(error).startswith(f"{source.title}: ")
-        raise CaptureError(Message("" if named else f"{source.title}: ", error)) from None
+        raise CaptureError(Message(f"{source.title}: ", error)) from None

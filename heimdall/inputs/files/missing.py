@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from heimdall.errors import CaptureError, option
-from heimdall.errors.message import Message, for_command, joined
+from heimdall.errors.message import Message, joined
 from heimdall.errors.option import Option
 from heimdall.inputs.files.combine import as_one_channel
 from heimdall.inputs.files.formats import open_sources
@@ -31,7 +31,9 @@ _WHAT: Final = {
 }
 
 
-def also_missing(files: Sequence[str | Path], options: ReadOptions, said: str, *, needs_sigma: bool) -> Message | None:
+def also_missing(
+    files: Sequence[str | Path], options: ReadOptions, said: Message, *, needs_sigma: bool
+) -> Message | None:
     """Return a sentence with the missing inputs that `said` does not name. None if it names none of them, or all.
 
     Only the first file is examined.
@@ -41,8 +43,7 @@ def also_missing(files: Sequence[str | Path], options: ReadOptions, said: str, *
         needs_sigma: whether the model may be the built-in one, which needs the clocks' sigma.
     """
     missing = list(_missing(files, options, needs_sigma=needs_sigma))
-    words = for_command(said).replace(option.RX.flag, option.RECEIVERS.flag)
-    others = [lacking for lacking in missing if not _is_named(lacking, words)]
+    others = [lacking for lacking in missing if not _is_named(lacking, said)]
     if len(others) in {0, len(missing)}:
         return None
     return Message("Also missing: ", joined("; ", (Message(f"{_WHAT[each]} (", each, ")") for each in others)))
@@ -59,8 +60,8 @@ def naming_all_missing(files: Sequence[str | Path], options: ReadOptions, *, nee
         raise
 
 
-def _is_named(lacking: Option, words: str) -> bool:
-    return lacking.flag in (word.strip("(),.;:") for word in words.split())
+def _is_named(lacking: Option, said: Message) -> bool:
+    return said.mentions(lacking) or (lacking == option.RECEIVERS and said.mentions(option.RX))
 
 
 def _missing(files: Sequence[str | Path], options: ReadOptions, *, needs_sigma: bool) -> Iterator[Option]:

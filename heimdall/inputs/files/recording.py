@@ -12,13 +12,13 @@ from pydantic import JsonValue
 
 from heimdall.inputs.files.notes import Routine
 from heimdall.inputs.files.reading import Loaded, ReadOptions, Window, retuned
-from heimdall.inputs.files.samples import JoinedSamples, Samples
+from heimdall.inputs.files.samples import JoinedSamples
 from heimdall.inputs.files.windows import Stretch
 from heimdall.inputs.job.capture import Capture, CaptureSamples, scaled, with_time_sigma
 from heimdall.inputs.job.iq import sample_bytes
 from heimdall.inputs.receivers.assumptions import Assumptions, overridden_m
 from heimdall.inputs.text.instants import write_instant
-from heimdall.numerics.signal.streamed import Stream, StreamedSamples
+from heimdall.numerics.signal.streamed import StoredSamples, Stream, StreamedSamples
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.sigmf import SampleRange
@@ -65,7 +65,7 @@ class StoredCapture:
     name: str
     title: str
     files: tuple[Path, ...]
-    samples: Samples
+    samples: StoredSamples
     sample_rate: float
     center_frequency: float | None = None
     start_ns: int | None = None

@@ -34,6 +34,10 @@ _LOUD: Final = 10.0
 _NO_CONVERTER: Final = 2.0**32
 
 
+class UnreadableFile(CaptureError):
+    """A file's bytes cannot be read. The message begins with its path."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class _Extents:
     """A sequence of byte ranges within a file, each given by its offset and length."""
@@ -77,7 +81,7 @@ class FileBytes(_Extents):
         try:
             return self.path.stat().st_mtime_ns
         except OSError as error:
-            raise CaptureError(f"{self.path}: {error.strerror}") from None
+            raise UnreadableFile(f"{self.path}: {error.strerror}") from None
 
     def read(self, first: int, count: int) -> bytes:
         """Read `count` bytes from offset `first`.
@@ -92,10 +96,10 @@ class FileBytes(_Extents):
                     file.seek(at)
                     parts.append(file.read(length))
         except OSError as error:
-            raise CaptureError(f"{self.path}: {error.strerror}") from None
+            raise UnreadableFile(f"{self.path}: {error.strerror}") from None
         body = b"".join(parts)  # A single part is not copied.
         if len(body) != count:
-            raise CaptureError(f"{self.path}: ends early, after {len(body)} of {count} bytes")
+            raise UnreadableFile(f"{self.path}: ends early, after {len(body)} of {count} bytes")
         return body
 
 
@@ -321,11 +325,7 @@ class StackedSamples:
             self.rows[channel].decode_into(out[row : row + 1], first, [0])
 
 
-Samples = StoredSamples
-"""Samples that are read on demand, either as interleaved bytes or as an array with one row per channel."""
-
-
-def as_array(samples: Samples, first: int, count: int) -> NDArray[np.complex64]:
+def as_array(samples: StoredSamples, first: int, count: int) -> NDArray[np.complex64]:
     """Decode samples into an array with one row per channel, in chunks to limit temporary memory."""
     out = np.empty((samples.channels, min(count, samples.length - first)), np.complex64)
     step = max(1, _READ_BYTES // (out.itemsize * samples.channels))

@@ -24,7 +24,7 @@ from heimdall.client.steps.read import Recordings, Stamps, usable
 from heimdall.client.steps.review import Review
 from heimdall.client.steps.search import Monitor, Search
 from heimdall.client.transport.job_message import check_job_options, check_truth, context_headers, make_job
-from heimdall.errors import CaptureError
+from heimdall.errors import CaptureError, option
 from heimdall.errors.message import Message, for_command
 from heimdall.evaluation.datasets import DataSet, is_dataset, open_dataset
 from heimdall.inputs.files.load import JOB_BYTES
@@ -52,9 +52,10 @@ from heimdall_apps.cli.options.option_groups import grouped
 from heimdall_apps.cli.options.outputs import OutputOptions
 from heimdall_apps.cli.options.timestamp_options import StampOptions, Stationary
 
-_NO_RECEIVERS: Final = (
-    "heimdall: each file was taken as a job of its own. To combine the files of several receivers into one fix, give "
-    "--receivers with a CSV table that has the columns name, latitude and longitude"
+_NO_RECEIVERS: Final = Message(
+    "heimdall: each file was taken as a job of its own. To combine the files of several receivers into one fix, give ",
+    option.RECEIVERS,
+    " with a CSV table that has the columns name, latitude and longitude",
 )
 _ONE_SESSION: Final = (
     "--session gives all these sources the same label, so `heimdall follow` and the live map show them as one "
@@ -274,7 +275,8 @@ class _Run:
             more = also_missing(
                 recordings.files, recordings.reading, _NO_RECEIVERS, needs_sigma=self.backend.may_be_builtin
             )
-            self.messages.print(f"{_NO_RECEIVERS}. {for_command(more)}" if more else _NO_RECEIVERS, soft_wrap=True)
+            hint = Message(_NO_RECEIVERS, ". ", more) if more else _NO_RECEIVERS
+            self.messages.print(for_command(hint), soft_wrap=True)
         return report.exit_code
 
     def dataset(self, dataset: DataSet) -> ExitCode:

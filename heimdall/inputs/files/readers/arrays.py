@@ -33,10 +33,10 @@ from heimdall.inputs.files.samples import (
     FileBytes,
     Interleaved,
     JoinedSamples,
-    Samples,
     StackedSamples,
     whole_file,
 )
+from heimdall.numerics.signal.streamed import StoredSamples
 from heimdall.wire.sigmf import MAX_CHANNELS
 
 _RATES: Final = ("sample_rate", "samp_rate", "sampling_rate", "samplerate", "fs", "rate")
@@ -97,7 +97,7 @@ def open_npy(path: Path, options: ReadOptions) -> list[StoredCapture]:
     return [replace(recording, samples=_in_file(data, datatype, recording.channels, stacked=is_stacked))]
 
 
-def _in_file(data: FileBytes, datatype: str, channels: int, *, stacked: bool) -> Samples:
+def _in_file(data: FileBytes, datatype: str, channels: int, *, stacked: bool) -> StoredSamples:
     if not stacked:
         return JoinedSamples((Interleaved(data, datatype, channels),))
     size = data.size // channels

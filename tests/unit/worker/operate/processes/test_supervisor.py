@@ -8,6 +8,8 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -178,15 +180,21 @@ def test_crash_looping_process_is_restarted_with_backoff():
 
 
 def test_failed_fork_is_retried(monkeypatch):
-    """If the machine cannot create another process, the supervisor keeps running and tries later."""
-
-    def fork():
-        raise BlockingIOError("Resource temporarily unavailable")
-
+    """If the machine cannot create another process, the supervisor keeps running, and tries again after a pause."""
+    clock = SimpleNamespace(monotonic=Mock(return_value=1000.0))
+    fork = Mock(side_effect=[BlockingIOError("Resource temporarily unavailable"), 4242])
+    monkeypatch.setattr("worker.operate.processes.supervisor.time", clock)
     monkeypatch.setattr(os, "fork", fork)
-    supervisor = Supervisor({"one": lambda: 0}, lambda: 0)
+    supervisor = Supervisor({}, lambda: 0)
+
     supervisor._start_due()
-    assert all(process.due_at > process.started_at > 0.0 for process in supervisor._missing())
+    supervisor._start_due()
+    assert (fork.call_count, supervisor._front.pid) == (1, 0), "no attempt before the pause has passed"
+
+    assert supervisor._pause_s() == supervisor._front.pause_s
+    clock.monotonic.return_value += supervisor._pause_s()
+    supervisor._start_due()
+    assert (fork.call_count, supervisor._front.pid) == (2, 4242)
 
 
 def test_front_process_restart_is_delayed_during_a_drain():

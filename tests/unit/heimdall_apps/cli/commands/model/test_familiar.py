@@ -89,15 +89,18 @@ def test_existing_output_file_is_not_overwritten(model: Path, recordings: Path, 
     assert (done.exit_code, out.read_text()) == (2, "mine")
 
 
-@pytest.mark.parametrize("wrong", ["nothing.sigmf-meta", "empty"])
-def test_missing_recordings_give_an_error_message(model: Path, tmp_path: Path, wrong: str) -> None:
-    """A missing file and an empty folder both exit with code 2."""
+@pytest.mark.parametrize(
+    ("wrong", "cause"),
+    [("nothing.sigmf-meta", "no such file"), ("empty", "contains no .sigmf-meta or .sigmf-collection file")],
+)
+def test_missing_recordings_give_an_error_message(model: Path, tmp_path: Path, wrong: str, cause: str) -> None:
+    """A missing file and an empty folder both exit with code 2, and the message names the path and its fault."""
     (tmp_path / "empty").mkdir()
     done = CliRunner().invoke(
         app, ["familiar", str(model), "--contract", str(model.with_name("contract.json")), str(tmp_path / wrong)]
     )
     assert done.exit_code == 2
-    assert "heimdall:" in done.output
+    assert f"{tmp_path / wrong}: {cause}" in done.stderr
 
 
 @pytest.mark.parametrize(

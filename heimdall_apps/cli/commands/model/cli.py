@@ -46,7 +46,7 @@ if find_spec("onnxruntime") is None:  # Only the child process imports it, to ru
     raise ModuleNotFoundError("No module named 'onnxruntime'", name="onnxruntime")
 
 app = command_app(
-    help="Describe, check, register and list localisation models.",
+    description="Describe, check, register and list localisation models.",
     no_args_is_help=True,
 )
 
@@ -245,7 +245,9 @@ def familiar(  # noqa: PLR0913 - a command's options
     model: o.ModelArgument,
     recordings: Annotated[
         list[str],
-        typer.Argument(metavar="RECORDING", help=f"Recordings like the training data: SigMF files, {DATASET_HELP}."),
+        typer.Argument(
+            metavar="RECORDING", description=f"Recordings like the training data: SigMF files, {DATASET_HELP}."
+        ),
     ],
     *,
     contract: o.Contract = None,
@@ -254,8 +256,8 @@ def familiar(  # noqa: PLR0913 - a command's options
         option(
             "--false-alarm NUMBER",
             "False-alarm rate: the fraction of in-distribution jobs that may be flagged.",
-            min=1e-4,
-            max=0.5,
+            ge=1e-4,
+            le=0.5,
         ),
     ] = 0.01,
     labels: Labels = None,
@@ -281,7 +283,7 @@ def golden(  # noqa: PLR0913 - a command's options
         list[str] | None,
         typer.Argument(
             metavar="RECORDING",
-            help=f"Recordings like those in jobs: any files that `heimdall locate` reads, {DATASET_HELP}.",
+            description=f"Recordings like those in jobs: any files that `heimdall locate` reads, {DATASET_HELP}.",
         ),
     ] = None,
     *,
@@ -293,23 +295,23 @@ def golden(  # noqa: PLR0913 - a command's options
         ),
     ] = None,
     capture: Annotated[
-        int | None, option("--capture N", "Which capture to use, by its index, if a recording has several.", min=0)
+        int | None, option("--capture N", "Which capture to use, by its index, if a recording has several.", ge=0)
     ] = None,
-    start: Annotated[float, option("--start SECONDS", "Skip this many seconds of each recording.", min=0)] = 0.0,
+    start: Annotated[float, option("--start SECONDS", "Skip this many seconds of each recording.", ge=0)] = 0.0,
     samples: Annotated[
-        int | None, option("--samples N", "Number of samples to use per receiver; default: all.", min=1)
+        int | None, option("--samples N", "Number of samples to use per receiver; default: all.", ge=1)
     ] = None,
     rtol: Annotated[
         float | None,
         option(
             "--rtol NUMBER",
             "Relative tolerance with which workers compare the model's outputs with the expected ones.",
-            min=0,
+            ge=0,
         ),
     ] = None,
     atol: Annotated[
         float | None,
-        option("--atol NUMBER", "Absolute tolerance of that comparison, in the outputs' own units.", min=0),
+        option("--atol NUMBER", "Absolute tolerance of that comparison, in the outputs' own units.", ge=0),
     ] = None,
     add: Annotated[bool, option("--add", "Keep the contract's existing vectors.")] = False,
     labels: Labels = None,
@@ -346,14 +348,14 @@ def features(  # noqa: PLR0913 - a command's options
         str,
         typer.Argument(
             metavar="MODEL_OR_CONTRACT",
-            help="A contract file, or a model in any form that `heimdall model check` accepts.",
+            description="A contract file, or a model in any form that `heimdall model check` accepts.",
         ),
     ],
     recordings: Annotated[
         list[str],
         typer.Argument(
             metavar="RECORDING",
-            help=f"SigMF files, such as the jobs that workers save to HEIMDALL_KEEP_TO, {DATASET_HELP}.",
+            description=f"SigMF files, such as the jobs that workers save to HEIMDALL_KEEP_TO, {DATASET_HELP}.",
         ),
     ],
     *,
@@ -411,7 +413,7 @@ def quantize(  # noqa: PLR0913 - a command's options
 @app.command(epilog="Example: heimdall model solver fm.onnx --bands=-6000,6000 --max-lag-ms 0.5 --max-offset-hz 100")
 @grouped
 def solver(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The .onnx file to write.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", description="The .onnx file to write.")],
     *,
     variant: SolverOptions,
     force: Annotated[bool, option("--force", "Replace the file if it exists.")] = False,

@@ -14,7 +14,7 @@ class HeimdallError(Exception):
     def __init__(self, *args: object) -> None:
         super().__init__(*(str(arg) if isinstance(arg, str) else arg for arg in args))
         if len(args) == 1 and type(args[0]) is not type(self.args[0]):
-            self._message = args[0]  # A `Message`, whose options the commands and the gateway name in their own way.
+            self._message = args[0]  # A `Message` or an `Advised`, whose parts some callers show in their own way.
 
     def __reduce__(self) -> tuple[object, ...]:
         """Support copying and pickling, regardless of the subclass's constructor arguments.
@@ -72,13 +72,17 @@ class LocalizationTimeout(HeimdallError, TimeoutError):
         job_id: the id of the unanswered job.
         published: whether the broker may have the job.
         confirmed: whether the broker has confirmed that it has the job.
+        blocked: whether the broker was last found to block publishers, because of a resource alarm.
     """
 
-    def __init__(self, job_id: str, detail: str, *, published: bool = True, confirmed: bool = True) -> None:
+    def __init__(
+        self, job_id: str, detail: str, *, published: bool = True, confirmed: bool = True, blocked: bool = False
+    ) -> None:
         super().__init__(f"no answer to job {job_id}: {detail}")
         self.job_id = job_id
         self.published = published
         self.confirmed = confirmed
+        self.blocked = blocked
 
 
 class LocalizationError(HeimdallError):

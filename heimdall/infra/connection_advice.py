@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from heimdall.errors import reason_of
+from heimdall.errors.message import BEFORE_ADVICE, Advised
 
-_SEPARATOR: Final = " - "
 _ALERTS: Final = range(0x20100, 0x20300)
 """Frame sizes that result when a TLS alert (RFC 8446, section 6) is misread as an AMQP frame header.
 
@@ -46,7 +46,7 @@ _OF_HANDSHAKE: Final = {
 """Advice by the reason that OpenSSL names in its error."""
 
 
-def explain(error: BaseException, *, encrypted: bool) -> str:
+def explain(error: BaseException, *, encrypted: bool) -> Advised:
     """Describe why a connection failed, followed by advice if the cause is known.
 
     Args:
@@ -54,8 +54,7 @@ def explain(error: BaseException, *, encrypted: bool) -> str:
         encrypted: whether the URL asks for TLS.
     """
     message = " ".join(described(error).split())
-    advice = advice_for(error, encrypted=encrypted)
-    return f"{message}{_SEPARATOR}{advice}" if advice else message
+    return Advised(message, advice_for(error, encrypted=encrypted))
 
 
 def described(error: BaseException) -> str:
@@ -73,14 +72,8 @@ def advice_for(error: BaseException, *, encrypted: bool) -> str:
 def message_and_advice(error: BaseException, *, encrypted: bool) -> tuple[str, str]:
     """Split an error whose text comes from `explain` into what happened and what to do. The latter may be empty."""
     advice = advice_for(error, encrypted=encrypted)
-    message = str(error).removesuffix(f"{_SEPARATOR}{advice}")
+    message = str(error).removesuffix(f"{BEFORE_ADVICE}{advice}")
     return message, advice if message != str(error) else ""
-
-
-def split_advice(text: str) -> tuple[str, str]:
-    """Split a message at its first " - " into what happened and what to do. The latter may be empty."""
-    message, _, advice = text.partition(_SEPARATOR)
-    return message, advice
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from heimdall.errors import ModelRejected
+from heimdall.errors.message import Advised
 from worker.runtime.child import ChildLimits, Ended, Line
 from worker.runtime.errors import Unavailable
 
@@ -49,8 +50,11 @@ class Room:
             )
         if size > self.free_bytes:
             raise Unavailable(
-                f"{label} has {mebibytes(size)}, but only {mebibytes(max(0, self.free_bytes))} of memory are left "
-                "beside the worker - raise the memory limit of its container or machine"
+                Advised(
+                    f"{label} has {mebibytes(size)}, but only {mebibytes(max(0, self.free_bytes))} of memory are left "
+                    "beside the worker",
+                    "raise the memory limit of its container or machine",
+                )
             )
 
 
@@ -61,8 +65,10 @@ def check_disk(label: str, size: int, directory: Path) -> None:
     """Raise DiskTooSmall if a folder's disk has no room for `size` more bytes of a model."""
     if size > (free := shutil.disk_usage(directory).free):
         raise DiskTooSmall(
-            f"{label} needs {mebibytes(size)} in {directory.parent}, but only {mebibytes(free)} are free - free some "
-            "space, or choose a larger disk with HEIMDALL_STATE_DIR or TMPDIR"
+            Advised(
+                f"{label} needs {mebibytes(size)} in {directory.parent}, but only {mebibytes(free)} are free",
+                "free some space, or choose a larger disk with HEIMDALL_STATE_DIR or TMPDIR",
+            )
         )
 
 

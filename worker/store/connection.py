@@ -29,6 +29,7 @@ from tenacity import (
     wait_exponential_jitter,
 )
 
+from heimdall.errors.message import BEFORE_ADVICE, Advised
 from heimdall.infra.connection_advice import explain
 from heimdall.infra.redis.client import FAILURES, RedisClient
 from worker.runtime.errors import Unavailable
@@ -191,11 +192,11 @@ class StoreConnection:
                 f"policy to {_NO_EVICTION}"
             )
 
-    def explain(self, error: BaseException) -> str:
+    def explain(self, error: BaseException) -> Advised:
         """Describe a Redis error, adding a suggested fix if one is known."""
         described = explain(error, encrypted=self.commands.encrypted)
         remedy = next((remedy for refusal, remedy in _REMEDIES if _is(error, refusal)), "")
-        return f"{described} - {remedy}" if remedy else described
+        return Advised(described.finding, BEFORE_ADVICE.join(filter(None, (described.advice, remedy))))
 
     async def info(self, section: str) -> dict[str, str]:
         """Return a section of Redis's `INFO`, or an empty dict if the command is forbidden or renamed.
@@ -235,7 +236,7 @@ class StoreConnection:
         await self.commands.close()
 
     def _record_error(self, error: BaseException) -> None:
-        before, self.trouble = self.trouble, self.explain(error)
+        before, self.trouble = self.trouble, str(self.explain(error))
         if self.trouble != before:
             log.warning("store.down", error=self.trouble)
 

@@ -45,7 +45,7 @@ REFUSES_ALL: Final = "the broker refuses every job"
 ABANDONED: Final = "an upload was abandoned"
 """The reason recorded when the client itself ends a link, since AMQP cannot withdraw a message that is partly sent."""
 
-BLOCKED: Final = "RabbitMQ has a resource alarm: it is short of memory or disk space, and is blocking all publishers"
+_BLOCKED: Final = "RabbitMQ has a resource alarm: it is short of memory or disk space, and is blocking all publishers"
 _CUT_OFF: Final = "there is no resource alarm, so the broker's node may be overloaded, or cut off from its cluster"
 _UPLOAD_SHARE: Final = 0.9
 """The link is given up before the caller's limit, so that the next call can go to another node."""
@@ -145,6 +145,8 @@ class JobChannel:
         self._connection, self._channel, self._bare = connection, channel, bare
         self._opened_at = time.monotonic()
         self._confirmed = False  # Whether the broker has accepted a job.
+        self.was_blocked = False
+        """Whether `why_unconfirmed` last found a resource alarm."""
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._waiters: set[asyncio.Event] = set()
         self._watched = connection if isinstance(connection, WatchedConnection) else None
@@ -245,6 +247,7 @@ class JobChannel:
 
     async def why_unconfirmed(self) -> str:
         """Return the likely reason why the broker has not confirmed a job."""
+        self.was_blocked = False
         if slow := self._confirms.slow_link():
             return slow
         if self._watched is not None and self._watched.silent_s > JOBS_HEARTBEAT_S:
@@ -253,7 +256,8 @@ class JobChannel:
             async with asyncio.timeout(0):
                 await self._bare.connection.ready()  # It waits only while the broker blocks this connection.
         except TimeoutError:
-            return _CUT_OFF if self.lost.done() else BLOCKED
+            self.was_blocked = not self.lost.done()
+            return _BLOCKED if self.was_blocked else _CUT_OFF
         return _CUT_OFF
 
     async def queue_length(self, name: str) -> int | None:

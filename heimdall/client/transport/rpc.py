@@ -86,6 +86,8 @@ class _Call:
     confirmed_on: JobChannel | None = None
     """The link on which the job was last confirmed, and on which its reply will come."""
     trouble: str = "there is no connection to the broker"
+    is_blocked: bool = False
+    """Whether a resource alarm has kept the last attempt from being confirmed."""
     unconfirmed_on: JobChannel | None = None
     """The link on which the job waits for its confirm."""
     unreachable: str | None = None
@@ -151,10 +153,15 @@ class RpcClient:
                 raise call.refusals[-1] from None
             if call.unconfirmed_on is not None:
                 call.trouble = f"the broker has not confirmed the job: {await call.unconfirmed_on.why_unconfirmed()}"
+                call.is_blocked = call.unconfirmed_on.was_blocked
             how_often = "once" if call.publishes == 1 else f"{call.publishes} times"
             story = _story(f"waited {timeout:.3g} s, published {how_often}", call, connection)
             raise LocalizationTimeout(
-                job.message.job_id, story, published=call.publishes > 0, confirmed=call.confirmed
+                job.message.job_id,
+                story,
+                published=call.publishes > 0,
+                confirmed=call.confirmed,
+                blocked=call.is_blocked,
             ) from None
         finally:
             del self._waiting[job.message.correlation_id]
@@ -238,7 +245,7 @@ def _story(waited: str, call: _Call, connection: Connection) -> str:
 
 async def _publish(link: JobChannel, call: _Call, *, is_failing_over: bool) -> None:
     call.publishes += 1
-    call.unconfirmed_on = link
+    call.unconfirmed_on, call.is_blocked = link, False
     try:
         await link.publish(call.job.message, max(call.attempt_timeout, _MIN_CONFIRM_S), limit_s=call.limit_s)
         if not call.confirmed:
@@ -256,4 +263,5 @@ async def _publish(link: JobChannel, call: _Call, *, is_failing_over: bool) -> N
             raise
     except LinkLost as error:
         call.trouble, call.unconfirmed_on = f"the connection was lost: {error}", None
+        call.is_blocked = link.was_blocked
         raise

@@ -24,6 +24,18 @@ _OWN_CONTRACT_FIRST: Final = (
 )
 
 
+class Incomplete(ModelRejected):
+    """Raised when a version has no usable contract, and needs its user to give it one.
+
+    Attributes:
+        command: the command that does so. It is empty if the model is not registered yet.
+    """
+
+    def __init__(self, reason: str, command: str) -> None:
+        super().__init__(reason)
+        self.command = command
+
+
 class ReadableRegistry(Protocol):
     """What a completion needs of `Registry` or `RegistryProcess`."""
 
@@ -63,27 +75,33 @@ class Completer:
             Unavailable, OSError: that cannot be decided now.
         """
         if MANIFEST_TAG in record.tags:
-            raise ModelRejected(
+            command = record.register_command()
+            raise Incomplete(
                 f"the tag {MANIFEST_TAG} of version {record.version} is damaged: make a new version of its files with "
-                f"`{record.register_command()}`"
+                f"`{command}`",
+                command,
             )
         overridden = directory / OVERRIDDEN_NAME
         if overridden.exists() and (found := describe_override(directory / CONTRACT_NAME, overridden.read_bytes())):
-            raise ModelRejected(
+            command = record.register_command("--contract FILE")
+            raise Incomplete(
                 f"the {CONTRACT_NAME} of version {record.version} differs from its embedded contract: {found}. "
-                f"Name the right one with `{record.register_command('--contract FILE')}`"
+                f"Name the right one with `{command}`",
+                command,
             )
         if not self._lacks_contract(directory):
             return _manifest_of(directory)
         lack = f"version {record.version} has no {'golden vectors' if contract_path(directory) else 'contract'}"
         donor = serving or self._serving_besides(record.version)
         if donor is None:
-            remedy = _by_hand(record, "--inherit-contract")
-            raise ModelRejected(f"{lack}, and no version has served from which it could inherit. {remedy}")
+            remedy, command = _by_hand(record, "--inherit-contract")
+            raise Incomplete(f"{lack}, and no version has served from which it could inherit. {remedy}", command)
         if not self.registry.allows_inheritance():
-            raise ModelRejected(
+            command = record.register_command("--inherit-contract")
+            raise Incomplete(
                 f"{lack}. To let it and later versions inherit from the serving version, set the registered model's "
-                f"tag {INHERIT_TAG} to true, or run `{record.register_command('--inherit-contract')}`"
+                f"tag {INHERIT_TAG} to true, or run `{command}`",
+                command,
             )
         self.inherit(directory, record, donor, is_tested=True)
         return _manifest_of(directory, donor.version)
@@ -103,13 +121,14 @@ class Completer:
         refusal = (
             f"{f'version {record.version}' if record else 'the model'} cannot inherit from version {donor.version}"
         )
+        remedy, command = _by_hand(record)
         with ExitStack() as exits:
             try:
                 donated = exits.enter_context(self.files(donor))
                 verify(donated, donor)
             except ModelRejected as error:
                 reason = f"whose files are not usable ({error.reason})"
-                raise ModelRejected(f"{refusal}, {reason}. {_by_hand(record)}") from error
+                raise Incomplete(f"{refusal}, {reason}. {remedy}", command) from error
             order = {"heir": str(directory), "donor": str(donated), "is_tested": is_tested}
             ended = run_child(_INHERITANCE, order, self.limits)
         if ended.death is not None:
@@ -119,10 +138,9 @@ class Completer:
                 raise Unavailable(failure["unavailable"])
             if "rejected" in failure:  # No contract would help.
                 raise ModelRejected(explain_failure(failure, stored_bytes(directory), self.limits))
-            remedy = _by_hand(record)
             if record is not None and failure["is_disagreement"]:
                 remedy = _OWN_CONTRACT_FIRST.format(remedy, record.register_command("--contract-from", donor.version))
-            raise ModelRejected(f"{refusal}: {failure['not_inherited']}. {remedy}")
+            raise Incomplete(f"{refusal}: {failure['not_inherited']}. {remedy}", command)
 
     def _serving_besides(self, version: str) -> VersionRecord | None:
         """Return the production version if it is another, complete one, or else the one that served last."""
@@ -142,7 +160,8 @@ def _manifest_of(directory: Path, inherited_from: str | None = None) -> Manifest
     )
 
 
-def _by_hand(record: VersionRecord | None, *options: str) -> str:
-    command = record and record.register_command("--contract contract.json", *options)
+def _by_hand(record: VersionRecord | None, *options: str) -> tuple[str, str]:
+    """Return the advice to write a contract, and the command that then registers it, if there is a version."""
+    command = record.register_command("--contract contract.json", *options) if record else ""
     then = f"run `{command}`" if command else "give it with --contract"
-    return f"Make its contract with `heimdall model init` and `heimdall model golden`, then {then}"
+    return f"Make its contract with `heimdall model init` and `heimdall model golden`, then {then}", command

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from heimdall.errors import ModelRejected
+from heimdall.errors.message import Advised
 from worker.rollout.manifest import Manifest
 from worker.rollout.plan import RegistryView, VersionRecord
 from worker.rollout.registry.client import Registry
@@ -21,13 +22,18 @@ def work(order: Line, tell: Tell) -> None:
     try:
         answer = _answer(_registry(order["tracking_uri"], order["name"]), order["call"], order["arguments"])
     except ModelRejected as error:
-        tell({"rejected": error.reason})
+        tell(_failure("rejected", error))
     except DiskTooSmall as error:
-        tell({"disk_too_small": str(error)})
+        tell(_failure("disk_too_small", error))
     except Unavailable as error:
-        tell({"unavailable": str(error)})
+        tell(_failure("unavailable", error))
     else:
         tell({"answer": answer})
+
+
+def _failure(kind: str, error: Exception) -> Line:
+    text = Advised.of(error)
+    return {kind: text.finding, "advice": text.advice}
 
 
 def _answer(registry: Registry, call: str, arguments: Line) -> Any:

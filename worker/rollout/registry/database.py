@@ -10,6 +10,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from heimdall.errors.message import Advised
 from worker.rollout.registry.mlflow_library import load_mlflow, sqlite_file
 from worker.runtime.errors import Unavailable
 
@@ -35,8 +36,11 @@ def check_schema(uri: str, *, may_be_empty: bool) -> None:
         file = sqlite_file(uri)
         option = "" if file is None else f" --tracking-uri sqlite:///{file}"
         raise Unavailable(
-            "the registry's database was written by an older MLflow, and Heimdall does not migrate it automatically - "
-            f"upgrade all workers that use it, and run `heimdall model migrate{option}`"
+            Advised(
+                "the registry's database was written by an older MLflow, and Heimdall does not migrate it "
+                "automatically",
+                f"upgrade all workers that use it, and run `heimdall model migrate{option}`",
+            )
         )
 
 
@@ -81,12 +85,17 @@ def _is_outdated(uri: str, *, may_be_empty: bool) -> bool:
         if may_be_empty:
             return False
         raise NoRegistry(
-            "there is no registry, because the database has no MLflow tables - `heimdall model register` creates them"
+            Advised(
+                "there is no registry, because the database has no MLflow tables",
+                "`heimdall model register` creates them",
+            )
         )
     if revision is not None and revision not in _revisions():
         raise Unavailable(
-            f"the registry's database was migrated by a newer MLflow (schema {revision}) - upgrade mlflow-skinny on "
-            "this machine"
+            Advised(
+                f"the registry's database was migrated by a newer MLflow (schema {revision})",
+                "upgrade mlflow-skinny on this machine",
+            )
         )
     return revision != _revisions()[0]
 

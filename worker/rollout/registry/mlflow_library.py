@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from heimdall.errors import ModelRejected
+from heimdall.errors.message import BEFORE_ADVICE, Advised
 from heimdall.wire.urls import parse_url
 from worker.runtime.errors import Unavailable
 
@@ -20,7 +21,7 @@ NOT_READABLE: Final = NOT_THERE | {"PERMISSION_DENIED"}
 ALREADY_THERE: Final = frozenset({"RESOURCE_ALREADY_EXISTS"})
 _MAX_TEXT: Final = 300
 _ALLOW_HOST: Final = (
-    " - add the host and port of HEIMDALL_MLFLOW_TRACKING_URI to the MLflow server's --allowed-hosts "
+    "add the host and port of HEIMDALL_MLFLOW_TRACKING_URI to the MLflow server's --allowed-hosts "
     "(MLFLOW_SERVER_ALLOWED_HOSTS)"
 )
 _REFUSED_LOGIN: Final = re.compile(r"error code 40[13]\b|\b40[13] Client Error|\b(UNAUTHENTICATED|PERMISSION_DENIED):")
@@ -28,7 +29,7 @@ _REFUSED_LOGIN: Final = re.compile(r"error code 40[13]\b|\b40[13] Client Error|\
 _CHECK_CREDENTIALS: Final = (
     "check MLFLOW_TRACKING_USERNAME and MLFLOW_TRACKING_PASSWORD, or MLFLOW_TRACKING_TOKEN, and that user's permissions"
 )
-_REFUSES_CREDENTIALS: Final = f" - MLflow or its proxy refuses the credentials: {_CHECK_CREDENTIALS}"
+_REFUSES_CREDENTIALS: Final = f"MLflow or its proxy refuses the credentials: {_CHECK_CREDENTIALS}"
 _TIMEOUT: Final = "MLFLOW_HTTP_REQUEST_TIMEOUT"
 _FILE_TIMEOUT_S: Final = 600
 _ENVIRONMENT: Final = {
@@ -133,15 +134,15 @@ def translated(error: Exception, failing: str, uri: str) -> ModelRejected | Unav
         uri: the registry's tracking URI.
     """
     if not isinstance(error, load_mlflow().exceptions.MlflowException):
-        return Unavailable(f"{failing}: {_brief(error)}{_remedy(error)}")
+        return Unavailable(Advised(f"{failing}: {_brief(error)}", _remedy(error)))
     if error.error_code in NOT_THERE:
-        advice = " - `heimdall model list` shows the versions" if "Model Version" in error.message else ""
-        return ModelRejected(f"the registry refuses: {_quoted(error.message)}{advice}")
-    return Unavailable(f"{failing}: {_brief(error)}{_server_remedy(error, uri)}")
+        advice = "`heimdall model list` shows the versions" if "Model Version" in error.message else ""
+        return ModelRejected(Advised(f"the registry refuses: {_quoted(error.message)}", advice))
+    return Unavailable(Advised(f"{failing}: {_brief(error)}", _server_remedy(error, uri)))
 
 
 def _server_remedy(error: Any, uri: str) -> str:
-    """Return a hint to append to an error of a request to MLflow's server, or else an empty string."""
+    """Return the advice for an error of a request to MLflow's server, or else an empty string."""
     message = error.message
     if "Invalid Host header" in message:
         return _ALLOW_HOST
@@ -149,30 +150,28 @@ def _server_remedy(error: Any, uri: str) -> str:
         return _REFUSES_CREDENTIALS
     # MLflow's client drops the status of a JSON answer.
     if isinstance(error, load_mlflow().exceptions.RestException) and "error_code" not in error.json:
-        return (
-            f" - this answer comes from a proxy, not from MLflow. If it refuses the credentials: {_CHECK_CREDENTIALS}"
-        )
+        return f"this answer comes from a proxy, not from MLflow. If it refuses the credentials: {_CHECK_CREDENTIALS}"
     if not (message.startswith("API request to ") and uri.startswith("http")):
         return ""
     try:
         address = parse_url(uri).host_port_subcomponent
     except ValueError as fault:
-        return f" - the tracking URI {fault}"
-    return f" - check that MLflow runs at {address}, or correct HEIMDALL_MLFLOW_TRACKING_URI or --tracking-uri"
+        return f"the tracking URI {fault}"
+    return f"check that MLflow runs at {address}, or correct HEIMDALL_MLFLOW_TRACKING_URI or --tracking-uri"
 
 
 def _remedy(error: Exception) -> str:
-    """Return a hint to append to an error caused by a missing package or credentials, or else an empty string."""
+    """Return the advice for an error caused by a missing package or credentials, or else an empty string."""
     if isinstance(error, ImportError | NameError):  # hdfs:// raises NameError for the missing module.
         return (
-            " - the client library for that artifact store is missing: install it (for s3://, install Heimdall's "
+            "the client library for that artifact store is missing: install it (for s3://, install Heimdall's "
             "extra `s3`)"
         )
     if _REFUSED_LOGIN.search(str(error)):
         return _REFUSES_CREDENTIALS
     if "credential" in f"{type(error).__name__} {error}".lower():
         return (
-            " - the artifact store needs credentials: provide them on this machine, through its client's environment "
+            "the artifact store needs credentials: provide them on this machine, through its client's environment "
             "variables or configuration files"
         )
     return ""
@@ -189,6 +188,6 @@ def _brief(error: Exception) -> str:
 def _quoted(message: str) -> str:
     """Prepare a library's error message for inclusion in a worker error.
 
-    The text is joined into one line. Any " - " is replaced, because worker errors use it to introduce a suggested fix.
+    The text is joined into one line. Any " - " is replaced, because a reader would take what follows for our advice.
     """
-    return " ".join(message.split()).replace(" - ", ": ")
+    return " ".join(message.split()).replace(BEFORE_ADVICE, ": ")

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from heimdall.errors import ModelRejected
+from heimdall.errors.message import Advised
 from worker.rollout.manifest import Manifest
 from worker.rollout.plan import RegistryView, VersionRecord
 from worker.rollout.registry import calls
@@ -33,6 +34,8 @@ The time is long enough for one child to handle all steps of a promotion.
 """
 _CLIENT_BYTES: Final = 1 << 30
 """The memory that the child may use beyond a model's limit, for MLflow, an object store's client and their threads."""
+_ERRORS: Final = {"rejected": ModelRejected, "disk_too_small": DiskTooSmall, "unavailable": Unavailable}
+"""The error that each key of a child's answer stands for."""
 
 
 class RegistryProcess:
@@ -239,10 +242,7 @@ def _translating_os_errors() -> Iterator[None]:
 
 def _unpacked(answer: child.Line) -> Any:
     """Return the result that a child has sent, or raise its error."""
-    if "rejected" in answer:
-        raise ModelRejected(answer["rejected"])
-    if "disk_too_small" in answer:
-        raise DiskTooSmall(answer["disk_too_small"])
-    if "unavailable" in answer:
-        raise Unavailable(answer["unavailable"])
+    for kind, error in _ERRORS.items():
+        if kind in answer:
+            raise error(Advised(answer[kind], answer["advice"]))
     return answer["answer"]

@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.client.outcomes import Outcomes
-from heimdall.client.transport.channel import BLOCKED, nodes_of
+from heimdall.client.transport.channel import nodes_of
 from heimdall.client.transport.job_message import JobMessage, make_job
 from heimdall.client.transport.reconnecting import Connection
 from heimdall.client.transport.replies import read_reply
@@ -33,7 +33,6 @@ from heimdall.infra.rabbitmq.alarm import ALARM_CURE
 from heimdall.infra.rabbitmq.connect import as_it_is, broker_errors, connect, open_connection
 from heimdall.inputs.job.capture import Capture
 from heimdall.inputs.receivers.listed import receiver
-from heimdall.wire.control import OVERLOADED
 from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.problems import ErrorCode, Problem
 from heimdall.wire.urls import parse_url, split_urls
@@ -165,7 +164,7 @@ def _judged(what: str, job: JobMessage, content_type: str | None, body: bytes, s
 
 def overload_in(part: Part, what: str, expired: Problem) -> Finding | None:
     """Return a finding if the worker's answer to the test job says that it is overloaded."""
-    found = next((each.detail for each in expired.errors or () if each.detail.startswith(OVERLOADED)), None)
+    found = next((each.detail for each in expired.errors or () if each.pointer is None), None)
     return None if found is None else part.note(what, f"a worker answers, but {found}", "add workers")
 
 
@@ -227,7 +226,7 @@ def _publish_remedy(error: PublishRefused | BrokerUnreachable | LocalizationTime
     if isinstance(error, BrokerUnreachable):
         return _connection_remedy(error)
     if isinstance(error, LocalizationTimeout):
-        if BLOCKED in str(error):
+        if error.blocked:
             return ALARM_CURE
         return "check with `rabbitmq-diagnostics cluster_status` that this node can reach the others"
     if error.retriable:

@@ -1,27 +1,20 @@
-"""Tests of the client's warnings about ignored transmitter options and disabled TLS verification."""
+"""Tests of the client's warnings about its connections and its routing key."""
 
 import asyncio
 import logging
 import socket
 from contextlib import AsyncExitStack
-from dataclasses import replace
 
 import aio_pika
 import pytest
 
-from heimdall import BrokerUnreachable, HeimdallClient, LocalizationTimeout, SampleRange, Transmitter
+from heimdall import BrokerUnreachable, HeimdallClient, LocalizationTimeout
 from heimdall.client.outcomes import Outcomes
 from heimdall.client.transport.routing_check import RoutingCheck
 from heimdall_apps.stack.broker import rabbitmq
-from tests.support.fake_worker import UNROUTED, Proxy, batch_result, capture, declare_topology, fake_worker, result
+from tests.support.fake_worker import UNROUTED, Proxy, capture, declare_topology, fake_worker
 from tests.support.services import NOBODY
 from tests.support.waiting import PATIENCE_S
-
-USED = {
-    "signal": {"band_hz": (-1e3, 1e3), "start_s": 0, "duration_s": 0.02, "source": "stated"},
-    "path": {"propagation": "line_of_sight"},
-}
-WARNED = {"warnings": [{"code": "transmitter_ignored", "detail": "this model takes no height"}]}
 
 
 def warnings(caplog, *loggers):
@@ -31,39 +24,6 @@ def warnings(caplog, *loggers):
         for record in caplog.records
         if record.levelno >= logging.WARNING and record.name.startswith(loggers or "heimdall")
     ]
-
-
-@pytest.mark.parametrize(
-    ("stated", "members", "ignored"),
-    [
-        ({"band_hz": (-1e3, 1e3), "height_m": 900}, {}, ["band and height"]),
-        ({"propagation": "sky"}, {}, ["propagation"]),
-        ({"propagation": "ground"}, {}, []),
-        ({"band_hz": (-1e3, 1e3), "height_m": 900}, USED, []),
-        ({"height_m": 900}, WARNED, []),
-    ],
-)
-async def test_client_warns_once_when_the_model_ignores_transmitter_options(amqp_url, caplog, stated, members, ignored):
-    """The client warns once if the model ignores a job's transmitter options.
-
-    The client recognises that by the absence of the `signal` and `path` fields from its results.
-    """
-    async with fake_worker(amqp_url) as worker, HeimdallClient(amqp_url) as client:
-        worker.answer = lambda message: result(message.message_id, **members)
-        for _ in range(2):
-            await client.locate(replace(capture(), transmitter=Transmitter(**stated)))
-    assert [text.partition(":")[0] for text in warnings(caplog)] == [
-        f"the workers' model does not use the transmitter's {what}" for what in ignored
-    ]
-
-
-async def test_client_warns_about_ignored_transmitter_options_in_a_batch_job(amqp_url, caplog):
-    """The client also checks the predictions of a batch result for ignored options."""
-    windows = [SampleRange(sample_start=0, sample_count=500), SampleRange(sample_start=500, sample_count=500)]
-    async with fake_worker(amqp_url) as worker, HeimdallClient(amqp_url) as client:
-        worker.answer = lambda message: batch_result(message.message_id, 2)
-        await client.locate_batch(replace(capture(), windows=windows, transmitter=Transmitter(height_m=900)))
-    assert len(warnings(caplog)) == 1
 
 
 async def test_disabled_tls_verification_logs_one_warning_per_server(caplog):
@@ -175,7 +135,8 @@ async def test_unconfirmed_job_names_an_alarm_only_if_there_is_one():
         async def blames_the_alarm():
             with pytest.raises(LocalizationTimeout) as caught:
                 await client.locate(capture(), timeout=1)
-            return "short of memory or disk space" in str(caught.value)
+            assert caught.value.blocked == ("short of memory or disk space" in str(caught.value))
+            return caught.value.blocked
 
         async with HeimdallClient(broker.url) as client, asyncio.timeout(PATIENCE_S):
             while not await blames_the_alarm():

@@ -1,18 +1,17 @@
 """Check the model registry, and download, validate and load each version that should serve."""
 
 import asyncio
-import re
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
 from heimdall.errors import HeimdallError, ModelRejected
-from heimdall.infra.connection_advice import split_advice
+from heimdall.errors.message import Advised
 from heimdall_apps.cli.commands.doctor.service.model_room import MODEL, room_for
 from heimdall_apps.cli.console.finding import Finding, Findings, Part, State
 from worker.config import Settings
 from worker.factory import build_registry, load_options
-from worker.rollout.completion.completer import Completer
+from worker.rollout.completion.completer import Completer, Incomplete
 from worker.rollout.load.proof import load_proven
 from worker.rollout.plan import PRODUCTION, RegistryView, VersionRecord, plan_rollout, rollback_of, rollbacks_in
 from worker.rollout.registry.process import RegistryProcess
@@ -37,8 +36,8 @@ async def examine_models(settings: Settings) -> Findings:
         try:
             view = await asyncio.to_thread(registry.view)
         except HeimdallError as error:
-            found, advice = split_advice(str(error))
-            yield REGISTRY.wrong("answer", found, _registry_remedy(error, advice, settings.model_name))
+            text = Advised.of(error)
+            yield REGISTRY.wrong("answer", text.finding, _registry_remedy(error, text.advice, settings.model_name))
             yield MODEL.skipped("load", "the model's versions could not be read from the registry")
             return
         yield REGISTRY.well("answer", f"the registry has the model {settings.model_name}")
@@ -110,8 +109,8 @@ async def _version(registry: RegistryProcess, record: VersionRecord, alias: str,
         try:
             directory = await asyncio.to_thread(kept.enter_context, registry.download(record))
         except HeimdallError as error:
-            found, advice = split_advice(str(error))
-            yield MODEL.wrong(files, found, advice or _files_remedy(error))
+            text = Advised.of(error)
+            yield MODEL.wrong(files, text.finding, text.advice or _files_remedy(error))
             yield MODEL.skipped(load, "its files are not available")
             return
         yield MODEL.well(files, f"{stored_bytes(directory)} bytes from {_scheme(record.source)}")
@@ -129,16 +128,17 @@ async def _loaded(
             record = record.with_manifest(await asyncio.to_thread(completer.complete, directory, record))
         version = await asyncio.to_thread(load_proven, directory, record, options)
     except (ModelRejected, Unavailable, OSError) as error:
-        yield MODEL.wrong(what, str(error), _version_remedy(record, str(error)))
+        yield MODEL.wrong(what, str(error), _version_remedy(record, error))
         return
     yield MODEL.well(what, f"validated; a full batch takes {version.model.session.full_batch_s * 1000:.0f} ms")
     yield room_for(label, stored_bytes(directory), version.validation_bytes, settings)
 
 
-def _version_remedy(record: VersionRecord, reason: str) -> str:
+def _version_remedy(record: VersionRecord, error: Exception) -> str:
     """Return the command that completes a version without a digest, or else the one that examines the version."""
-    named = re.findall(r"`(heimdall model register [^`]+)`", reason) if record.digest is None else []
-    return named[0] if named else f"heimdall model check models:/{record.name}/{record.version}"
+    if isinstance(error, Incomplete) and error.command:
+        return error.command
+    return f"heimdall model check models:/{record.name}/{record.version}"
 
 
 def _registry_remedy(error: HeimdallError, advice: str, name: str) -> str:

@@ -9,7 +9,8 @@ from typing import Final
 
 from redis.exceptions import NoPermissionError, RedisError, ResponseError
 
-from heimdall.infra.connection_advice import split_advice
+from heimdall.errors.message import Advised
+from heimdall.infra.connection_advice import advice_for
 from heimdall.infra.redis.client import FAILURES
 from heimdall.wire.recent import INDEX_KEY_PREFIX
 from heimdall.wire.result import RESULT_KEY_PREFIX
@@ -62,7 +63,7 @@ async def examine_store(settings: Settings) -> Findings:
         try:
             await store.commands.execute("PING")
         except FAILURES as error:
-            yield await _failed_ping(error, store.explain(error), settings)
+            yield await _failed_ping(error, store, settings)
             yield STORE.skipped("the worker's commands", "no connection")
             return
         yield await examine_round_trip(STORE, partial(store.commands.execute, "PING"), per_job=_ROUND_TRIPS)
@@ -171,14 +172,15 @@ async def _write_refusal(store: StoreConnection, key: str) -> str | None:
     return None
 
 
-async def _failed_ping(error: BaseException, explained: str, settings: Settings) -> Finding:
+async def _failed_ping(error: BaseException, store: StoreConnection, settings: Settings) -> Finding:
     """Return the finding for a failed connection. A slow name server looks like a silent Redis, so test it first."""
+    explained = store.explain(error)
     if isinstance(error, ResponseError):  # Redis has answered, so the address is right.
         return _refused("connection", explained, "see Redis's message and its log")
-    found, advice = split_advice(explained)
-    if "the URL" in advice:
+    advice = explained.advice
+    if advice_for(error, encrypted=store.commands.encrypted):  # That advice does not know the setting's name.
         advice += " (see HEIMDALL_REDIS_URL)"
-    return STORE.wrong("connection", found, await _slow_lookup(settings) or advice or _CHECK_URL)
+    return STORE.wrong("connection", explained.finding, await _slow_lookup(settings) or advice or _CHECK_URL)
 
 
 async def _slow_lookup(settings: Settings) -> str | None:
@@ -197,14 +199,9 @@ async def _slow_lookup(settings: Settings) -> str | None:
     return None
 
 
-def _refused(what: str, explained: str, otherwise: str) -> Finding:
-    """Convert a Redis error message into the finding of a failed check.
-
-    `explained` is the error message, optionally followed by " - " and advice for the user. `otherwise` is the advice to
-    show if the message includes none.
-    """
-    message, remedy = split_advice(explained)
-    return STORE.wrong(what, message, remedy or otherwise)
+def _refused(what: str, explained: Advised, otherwise: str) -> Finding:
+    """Return the finding of a check that Redis has refused. `otherwise` is the advice if the error has none."""
+    return STORE.wrong(what, explained.finding, explained.advice or otherwise)
 
 
 async def _eviction(store: StoreConnection) -> Finding:

@@ -2,7 +2,6 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from heimdall.client.transport.channel import BLOCKED
 from heimdall.errors import BrokerUnreachable, HeimdallError, LocalizationTimeout
 from heimdall_apps.cli.commands.doctor import client as client_checks
 from heimdall_apps.cli.console.finding import State
@@ -12,7 +11,7 @@ from heimdall_apps.cli.console.finding import State
     ("error", "states", "cure"),
     [
         (LocalizationTimeout("j", "no worker"), [State.WELL, State.WRONG], "start a worker"),
-        (LocalizationTimeout("j", BLOCKED, confirmed=False), [State.WRONG, State.SKIPPED], "alarms"),
+        (LocalizationTimeout("j", "held", confirmed=False, blocked=True), [State.WRONG, State.SKIPPED], "alarms"),
         (LocalizationTimeout("j", "cut off", confirmed=False), [State.WRONG, State.SKIPPED], "cluster_status"),
         (BrokerUnreachable("it is gone"), [State.WRONG, State.SKIPPED], "the host, the port"),
     ],

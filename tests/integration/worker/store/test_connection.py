@@ -230,8 +230,8 @@ async def test_redis_counts_as_down_until_the_first_successful_write(server):
 class Work:
     """An outcome store on a monitored connection, usable as an async context manager."""
 
-    def __init__(self, url):
-        self.station = Station(url)
+    def __init__(self, url, **options):
+        self.station = Station(url, **options)
         self.outcomes = OutcomeStore(self.station.connection, 60)
 
     async def __aenter__(self):
@@ -318,7 +318,7 @@ async def test_redis_client_limit_is_reported(start_redis):
     server = start_redis()
     with Redis.from_url(server.url) as admin, capture_logs() as log:
         admin.config_set("maxclients", 1)
-        async with Work(server.url) as work:
+        async with Work(server.url, timeout=PATIENCE_S) as work:
             assert "max number of clients reached - raise Redis's maxclients" in await reason(log)
             for _ in range(8):  # Each is a new connection.
                 with pytest.raises(FAILURES, match="max number of clients reached"):

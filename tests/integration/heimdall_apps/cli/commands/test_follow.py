@@ -26,7 +26,7 @@ from heimdall_apps.stack.broker import BrokerServer
 from tests.support.fake_worker import FIX, Proxy, batch_result, problem, result
 from tests.support.stack import management
 from tests.support.teller import Teller
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 Run = Callable[..., Awaitable[Result]]
 
@@ -112,9 +112,16 @@ async def test_follow_command_filters_events_by_session_id(followed: Run, teller
     assert (ran.exit_code, sorted(jobs)) == (1, ["mine-1", "mine-2"])
 
 
-async def test_follow_command_times_out_when_too_few_events_arrive(heimdall: Run, teller: Teller) -> None:
+async def test_follow_command_times_out_when_too_few_events_arrive(heimdall: Run, teller: Teller, monkeypatch) -> None:
     """If fewer than `--count` events arrive within `--timeout`, `follow` says how many arrived and exits with 3."""
-    ran = await heimdall("follow", "--count", 5, "--timeout", 0.5)
+
+    def connecting_patiently(url: str, **options: Any) -> Any:
+        return follow(url, **options | {"connect_timeout": PATIENCE_S})
+
+    # `--timeout` also limits connecting, which has another error, and takes any time on a loaded machine.
+    monkeypatch.setattr("heimdall_apps.cli.commands.follow.follow", connecting_patiently)
+    async with asyncio.timeout(PATIENCE_S):
+        ran = await heimdall("follow", "--count", 5, "--timeout", 0.5)
     assert ran.exit_code == 3
     assert "0 of 5 results arrived within 0.5 s" in ran.stderr
 

@@ -127,3 +127,7 @@ class ModelRejected(HeimdallError):
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
         self.reason = str(reason)
+
+
+class GoldenMismatch(ModelRejected):
+    """A model does not reproduce one of its contract's golden vectors."""

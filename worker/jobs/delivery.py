@@ -190,6 +190,7 @@ class Delivery:
             detail += _why_late(self.message.timestamp, deadline_ms, delivered_ms)
         clock = f"the worker's clock reads {format_datetime_ns(int(now_ms) * 1_000_000)}"
         details = [ProblemError(detail=clock, pointer="deadline_ms", expected=int(now_ms))]
+        # Clients recognise an overload as the only detail without a pointer.
         return Expired(detail, [*details, ProblemError(detail=str(overload))] if overload else details)
 
     def decompressed(self) -> tuple[bytes, JobError | None]:

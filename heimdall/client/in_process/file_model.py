@@ -62,7 +62,7 @@ class FileModel:
         except OSError as error:
             raise ModelRejected(f"{error.filename or path}: {error.strerror}") from None
         except ModelRejected as error:
-            raise ModelRejected(f"{name or path}: {error.reason}") from None
+            raise type(error)(f"{name or path}: {error.reason}") from None
 
     def answer(
         self, jobs: Sequence[LocalJob], headers: JobHeaders, progress: Progress | None = None

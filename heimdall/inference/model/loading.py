@@ -9,7 +9,7 @@ import orjson
 from numpy.typing import NDArray
 from pydantic import ValidationError
 
-from heimdall.errors import ModelRejected
+from heimdall.errors import GoldenMismatch, ModelRejected
 from heimdall.errors.jobs import JobError
 from heimdall.inference.contract.document import METADATA_KEY, Golden, ModelContract, Tolerance, parse_contract
 from heimdall.inference.contract.overriding import refuse_override
@@ -91,7 +91,7 @@ def check_golden(model: Model) -> list[Tensors]:
     """Check that the model reproduces each golden test vector, and return the input tensors of the vectors.
 
     Raises:
-        ModelRejected: a vector cannot be run, or gives other outputs.
+        GoldenMismatch: a vector cannot be run, or gives other outputs.
     """
     return [_reproduce(model, golden, f"golden[{index}]") for index, golden in enumerate(model.contract.golden)]
 
@@ -100,7 +100,7 @@ def _reproduce(model: Model, golden: Golden, where: str) -> Tensors:
     try:
         outputs, feed, item = model.reproduce(golden)
     except (JobError, RuntimeError, ValueError, TypeError, KeyError) as error:
-        raise ModelRejected(f"{where} cannot be run: {error}") from error
+        raise GoldenMismatch(f"{where} cannot be run: {error}") from error
     mismatches = [
         _mismatch(f"{where}, output {name}", outputs[name], expected, golden.tolerance(name))
         for name, expected in golden.expected.items()
@@ -108,21 +108,21 @@ def _reproduce(model: Model, golden: Golden, where: str) -> Tensors:
     if mismatch := next(filter(None, mismatches), None):
         deviation = fix_deviation(model, golden, item)
         if deviation is None:
-            raise ModelRejected(mismatch)
+            raise GoldenMismatch(mismatch)
         if not deviation.is_acceptable:
-            raise ModelRejected(f"{mismatch}; {deviation}")
+            raise GoldenMismatch(f"{mismatch}; {deviation}")
     return feed
 
 
 def _mismatch(where: str, got: NDArray[np.generic], expected: list[float], tolerance: Tolerance) -> str | None:
-    """Describe how an output exceeds its tolerance, or return None. Raise ModelRejected if the shapes differ."""
+    """Describe how an output exceeds its tolerance, or return None. Raise GoldenMismatch if the shapes differ."""
     try:
         wanted = np.asarray(expected, dtype=np.float64)
     except (ValueError, TypeError) as error:
-        raise ModelRejected(f"{where}: the expected output is not a rectangular array of numbers") from error
+        raise GoldenMismatch(f"{where}: the expected output is not a rectangular array of numbers") from error
     values = np.asarray(got, dtype=np.float64)
     if got.shape != wanted.shape:
-        raise ModelRejected(f"{where}: the shape is {list(got.shape)}, expected {list(wanted.shape)}")
+        raise GoldenMismatch(f"{where}: the shape is {list(got.shape)}, expected {list(wanted.shape)}")
     if np.allclose(values, wanted, rtol=tolerance.rtol, atol=tolerance.atol):
         return None
     worst = int(np.argmax(np.nan_to_num(np.abs(values - wanted), nan=np.inf)))

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 
 from heimdall.client.local import load_here
 from heimdall.client.steps.locate import Backend, Here, Workers
-from heimdall.errors import CaptureError, ModelRejected
+from heimdall.errors import CaptureError, GoldenMismatch, ModelRejected
 from heimdall.inference.model.addresses import ADDRESS_HELP, CONTRACT_HELP, MLFLOW_SCHEMES, names_builtin
 from heimdall_apps.cli.options.parameters import option
 from heimdall_apps.cli.options.workers import WorkerOptions
@@ -61,7 +61,7 @@ class ModelOptions(WorkerOptions):
             with self._from_mlflow(address, contract) as files:
                 return load_here(*files, address)
         except ModelRejected as error:
-            is_foreign = contract is not None and ": golden[" in error.reason
+            is_foreign = contract is not None and isinstance(error, GoldenMismatch)
             advice = f". {_FOREIGN_VECTORS}" if is_foreign else ""
             raise CaptureError(f"{'the built-in model' if address is None else '--model'} {error}{advice}") from None
 

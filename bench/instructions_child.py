@@ -176,7 +176,10 @@ def _pipeline(models: Models, metrics: Metrics) -> Pipeline:
     async def never(_: ModelVersion, reason: object) -> None:
         sys.exit(f"the model is at fault: {reason}")
 
-    store, policy = cast(StoreConnection, EmptyStore()), AnswerPolicy("bench", events_enabled=True, stale_after_s=10.0)
+    store, policy = (
+        cast(StoreConnection, EmptyStore()),
+        AnswerPolicy("bench", "heimdall", events_enabled=True, stale_after_s=10.0),
+    )
     counter = JobCounter(metrics, Performance())
     settler = Settler(OutcomeStore(store, 3600), counter, policy, recent=RecentIndex(store))
     return Pipeline(models, settler, VersionMonitor(never, never, metrics), counter, ComputeLimits(BATCH))

@@ -147,7 +147,11 @@ def build_settler(
 ) -> Settler:
     """Build the component that stores outcomes, publishes replies and acknowledges jobs."""
     policy = AnswerPolicy(
-        settings.instance, settings.events_enabled, settings.stale_after_s, settings.max_outcome_bytes
+        settings.instance,
+        settings.model_name,
+        settings.events_enabled,
+        settings.stale_after_s,
+        settings.max_outcome_bytes,
     )
     outcomes = OutcomeStore(store, settings.result_ttl_s)
     return Settler(outcomes, counter, policy, shares, recent)

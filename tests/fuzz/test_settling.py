@@ -86,7 +86,7 @@ class Settling(RuleBasedStateMachine):
         self.monitor = VersionMonitor(self._replace, check.evidence, metrics)
         self.models = Models(self.monitor.forget)
         self.models.replace(Rollout(self.fragile))
-        settler = Settler(self.store, counter(metrics), AnswerPolicy("w-1", True, 10.0))
+        settler = Settler(self.store, counter(metrics), AnswerPolicy("w-1", "heimdall", True, 10.0))
         self.dead_letters = settler.dead_letters
         self.pipeline = Pipeline(self.models, settler, self.monitor, counter(metrics), ComputeLimits(MAX_BATCH))
         self.batcher = MicroBatcher(

@@ -71,7 +71,7 @@ class _Worker:
         production, canary = self.versions
         models, metrics = Models(lambda _: None), Metrics()
         models.replace(Rollout(production, canary if mix.canary_weight else None, mix.canary_weight))
-        settler = Settler(redis, counter(metrics), AnswerPolicy(f"w{index}", False, math.inf))
+        settler = Settler(redis, counter(metrics), AnswerPolicy(f"w{index}", "heimdall", False, math.inf))
         monitor = VersionMonitor(None, None, metrics)
         limits = ComputeLimits(canary_timeout_s=_PATIENCE_S)
         self._pipeline = Pipeline(models, settler, monitor, counter(metrics), limits, cache=redis)

@@ -111,6 +111,10 @@ class DeadLetterSender:
             self._retrying = asyncio.create_task(self._retry_waiting())
         return [letter.job for letter in letters if letter.is_held]
 
+    def holds(self, job: Message) -> bool:
+        """Return whether a job's acknowledgement waits for its letter."""
+        return any(letter.is_held and letter.job is job for letter in self._waiting)
+
     async def drain(self) -> None:
         """Wait until every letter is kept or given up."""
         if self._retrying is not None:

@@ -29,13 +29,14 @@ def admit(
     delivery: Delivery,
     rollout: Rollout[ModelVersion],
     max_overlap: float = math.inf,
-    canary_error: JobError | None = None,
+    earlier_fault: JobError | None = None,
 ) -> Job | Answer:
     """Return the job to compute, or the error answer if it is refused. Production takes over what the canary refuses.
 
     Args:
         max_overlap: maximum ratio of the total length of a job's items to the length of its dataset.
-        canary_error: the crash or exception that ended an earlier attempt. The job then bypasses the canary.
+        earlier_fault: the crash or exception that ended an earlier attempt. If the job is the canary's, that counts as
+            the canary's refusal, and as its failure if production then locates the job.
     """
     body, error = delivery.decompressed()
     body_digest, digest = _digests(delivery, body)
@@ -48,7 +49,7 @@ def admit(
         return error_answer(delivery, _identity(delivery, digest), error)
     spec = JobSpec.of(delivery.job_id or "", recording, delivery.headers, digest, delivery.message.user_id)
     job = _checked(Job(delivery, spec, body_digest, rollout.choose(spec.job_id, spec.session_id)), max_overlap)
-    if job.version is rollout.canary and (error := job.refusal or canary_error):
+    if job.version is rollout.canary and (error := job.refusal or earlier_fault):
         job.refusal, job.items = error, ()
         job = hand_over(job, rollout.primary, max_overlap)
     return job if job.refusal is None else failure_answer(job, job.refusal)

@@ -9,8 +9,10 @@ Before it, `intake` checks each message's envelope, and `scheduling` decides whi
     answer     Job         Answer                              `answers`
     settle     Answer      the acknowledgement                 `settle`, `messages`
 
-A refused job goes straight from admission to settling. A job that the canary cannot answer is handed over to
-production, and `fallback` judges whether a version must be rolled back.
+A refused job is never computed: its error is settled at once, unless Redis has an earlier outcome for its id.
+
+The canary's jobs are handed over to production in two places: in admission if the canary refuses them or an earlier
+attempt broke off, and in `_finish` if it fails on them. `_judge_versions` then decides whether to roll it back.
 """
 
 import asyncio
@@ -55,7 +57,7 @@ log = structlog.get_logger(__name__)
 _MAX_SOLO_CRASHES: Final = 2
 """Number of worker crashes after which a suspected poison message is refused.
 
-Only crashes while the job ran alone count. A single crash may be a coincidence.
+Only crashes while the job ran alone count. One may be a coincidence, so the job then gets another try, on production.
 """
 _LARGE_AT_ONCE: Final = 2
 """Maximum number of inference runs of large jobs that may be in progress at once.
@@ -141,22 +143,23 @@ class Pipeline:
             stage.close()
 
     async def run(
-        self, deliveries: Sequence[Delivery], batch: Batch[Delivery], canary_error: JobError | None = None
+        self, deliveries: Sequence[Delivery], batch: Batch[Delivery], earlier_fault: JobError | None = None
     ) -> None:
         """Run one micro-batch to completion, which takes one attempt unless something fails.
 
         Every job ends up acknowledged or requeued. If its AMQP session was lost, the broker redelivers it.
 
         Args:
-            canary_error: what ended the last attempt at a lone job, which now bypasses the canary.
+            earlier_fault: the exception that ended the last attempt at a lone job, which now bypasses the canary.
         """
         while held := [delivery for delivery in deliveries if delivery.held]:
             self._metrics.batch_size.observe(len(held))
             try:
                 with self._models.lease() as rollout, tracing.batch(held) as spans:
-                    await self._process(held, self._context(held, batch, rollout, spans), canary_error)
+                    await self._process(held, self._context(held, batch, rollout, spans), earlier_fault)
             except VersionAtFault as fault:
-                await self._wait_for_next_version(held, batch, fault)
+                deliveries = self._settler.unanswered(held)
+                await self._wait_for_next_version(deliveries, batch, fault)
                 continue
             except Unavailable as error:
                 log.warning("batch.released", jobs=len(held), reason=str(error))
@@ -165,19 +168,19 @@ class Pipeline:
                 await self._settler.forgive_suspects([delivery for delivery in held if delivery.open])
                 raise
             except Exception as error:
-                may_be_canary = rollout.canary is not None and canary_error is None
-                await self._isolate_bug([each for each in held if each.open], batch, error, may_be_canary=may_be_canary)
+                may_be_canary = rollout.canary is not None and earlier_fault is None
+                await self._isolate_bug(self._settler.unanswered(held), batch, error, may_be_canary=may_be_canary)
             return
 
     # The story
 
-    async def _process(self, deliveries: Sequence[Delivery], context: _Context, canary_error: JobError | None) -> None:
+    async def _process(self, deliveries: Sequence[Delivery], context: _Context, earlier_fault: JobError | None) -> None:
         """Take a batch's jobs from delivery to acknowledgement."""
-        jobs, ready_answers, parsing_s = await self._admit(deliveries, context, canary_error)
+        jobs, ready_answers, parsing_s = await self._admit(deliveries, context, earlier_fault)
         groups = plan(jobs, self._limits)
         context.progress.planned(groups, parsing_s)
 
-        # Refusals and stored outcomes come first, because computing may block the event loop.
+        # The steps run concurrently. Refusals and stored outcomes start first, as computing may block the event loop.
         steps = [self._settle(ready_answers, context)] if ready_answers else []
         ordinary = [group for group in groups if not group.large]
         steps += [self._finish(group, context) for group in ordinary if group.version is context.rollout.primary]
@@ -208,7 +211,7 @@ class Pipeline:
     # The steps
 
     async def _admit(
-        self, deliveries: Sequence[Delivery], context: _Context, canary_error: JobError | None
+        self, deliveries: Sequence[Delivery], context: _Context, earlier_fault: JobError | None
     ) -> tuple[list[Job], list[Answer], float]:
         """Parse and check the jobs, while Redis looks for their stored outcomes.
 
@@ -221,16 +224,16 @@ class Pipeline:
         lookup = asyncio.create_task(self._settler.look_up(context.job_ids))
         try:
             await asyncio.sleep(0)  # Send the lookup now, because parsing may block the event loop.
-            parsed, parsing_s = await self._parse(deliveries, refusals, context, crash or canary_error)
+            parsed, parsing_s = await self._parse(deliveries, refusals, context, crash or earlier_fault)
             if context.cache:
                 await context.cache.recall_by_input([job for job in parsed if isinstance(job, Job)])
             stored = await lookup
         finally:
             lookup.cancel()
-        jobs, answers = [], []
+        jobs, answers, model_name = [], [], self._settler.policy.model_name
         for entry in parsed:
             if entry.delivery.job_id in stored:
-                answers.append(stored_answer(entry, stored[entry.delivery.job_id]))
+                answers.append(stored_answer(entry, stored[entry.delivery.job_id], model_name))
             elif isinstance(entry, Answer):
                 answers.append(entry)
             else:
@@ -261,7 +264,7 @@ class Pipeline:
         deliveries: Sequence[Delivery],
         refusals: Sequence[JobError | None],
         context: _Context,
-        canary_error: JobError | None,
+        earlier_fault: JobError | None,
     ) -> tuple[list[Job | Answer], float]:
         """Admit or refuse each job, large ones in a thread. Also return the mean time that this took."""
         parsed: list[Job | Answer] = []
@@ -271,7 +274,9 @@ class Pipeline:
             began = time.perf_counter()
             for index in part:
                 delivery, error = deliveries[index], refusals[index]
-                parsed.append(refuse(delivery, error) if error else admit(delivery, rollout, max_overlap, canary_error))
+                parsed.append(
+                    refuse(delivery, error) if error else admit(delivery, rollout, max_overlap, earlier_fault)
+                )
             seconds.append(time.perf_counter() - began)
 
         with tracing.stage("read"):
@@ -296,7 +301,9 @@ class Pipeline:
         return costs
 
     async def _judge_versions(self, jobs: Sequence[Job], context: _Context) -> None:
-        """Count each version's failures, and begin to roll back one that is faulty. The answers do not wait for that.
+        """Count each version's failures, and begin to roll back one that is faulty.
+
+        A rollback runs in the background. But if production keeps failing, this waits until the cause is known.
 
         Raises:
             VersionAtFault: production is faulty. Its errors are not sent, and `run` keeps the jobs for its successor.
@@ -386,24 +393,24 @@ class Pipeline:
         await first_of(self._models.replaced(fault.rollout), *lost)
 
     async def _isolate_bug(
-        self, unsettled: Sequence[Delivery], batch: Batch[Delivery], error: Exception, *, may_be_canary: bool
+        self, unanswered: Sequence[Delivery], batch: Batch[Delivery], error: Exception, *, may_be_canary: bool
     ) -> None:
         """Handle an unexpected exception, so that only the jobs that trigger it fail.
 
         Several jobs are run again, each alone. A lone job gets one more attempt, on production, if `may_be_canary`.
         """
-        if len(unsettled) > 1:
-            log.error("batch.internal_error", jobs=len(unsettled), exc_info=error)
+        if len(unanswered) > 1:
+            log.error("batch.internal_error", jobs=len(unanswered), exc_info=error)
             error.__traceback__ = None  # Its frames hold the features of the whole batch.
-            for delivery in unsettled:
+            for delivery in unanswered:
                 await self.run([delivery], batch)
-        elif unsettled and may_be_canary:
-            await self._settler.forgive_suspects(unsettled)
-            await self.run(unsettled, batch, job_error(error, unsettled[0]))
-        elif unsettled:
-            answer = refuse(unsettled[0], job_error(error, unsettled[0]))
+        elif unanswered and may_be_canary:
+            await self._settler.forgive_suspects(unanswered)
+            await self.run(unanswered, batch, job_error(error, unanswered[0]))
+        elif unanswered:
+            answer = refuse(unanswered[0], job_error(error, unanswered[0]))
             try:
                 self._counter.count_answers(await self._settler.settle([answer], ()))
             except Exception as settle_error:
                 log.exception("batch.released", jobs=1, reason=str(settle_error))
-                await self._settler.release(unsettled)
+                await self._settler.release(unanswered)

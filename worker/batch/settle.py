@@ -1,8 +1,9 @@
 """Settle finished jobs: store the outcome, publish dead letters, publish replies and events, then acknowledge.
 
-This order gives at-least-once delivery, because a job is acknowledged only after the broker has its reply (see
-`worker.amqp.outbox`). The reply always contains the stored outcome, so a redelivered job gets the same
-outcome again. If the broker refuses one of a job's messages, no other job is affected.
+This order gives at-least-once delivery, because a job is acknowledged only after the broker has confirmed its reply.
+The one exception is an overdue confirm: `worker.amqp.outbox` then sees the reply through. The reply always contains
+the stored outcome, so a redelivered job gets the same outcome again. If the broker refuses one of a job's messages, no
+other job is affected. `heimdall.wire.problems` says which errors get a dead letter.
 """
 
 import time
@@ -36,11 +37,13 @@ class AnswerPolicy:
 
     Attributes:
         instance: name of this worker, for dead letters.
+        model_name: the registered model that this worker serves.
         stale_after_s: age above which a result is flagged as stale, seconds.
         max_outcome_bytes: maximum size of the outcome of one job.
     """
 
     instance: str
+    model_name: str
     events_enabled: bool
     stale_after_s: float
     max_outcome_bytes: int = 1 << 20
@@ -103,7 +106,7 @@ class Settler:
             Unavailable: Redis or the broker does not answer. The caller must release the jobs that are not settled.
         """
         with tracing.stage("store"):
-            final, stored = await self._store([self._enforce_size_limits(answer) for answer in answers])
+            final, stored = await self._store([self._within_size_and_quota(answer) for answer in answers])
             await self._list(final, stored)
         sessions: dict[AmqpSession, list[Answer]] = {}
         for answer in final:
@@ -117,6 +120,10 @@ class Settler:
             await self._shares.fill(stored)
         return final
 
+    def unanswered(self, deliveries: Sequence[Delivery]) -> list[Delivery]:
+        """Return the jobs that still need an answer. One that only waits for its dead letter has had it."""
+        return [each for each in deliveries if each.open and not self.dead_letters.holds(each.message)]
+
     async def release(self, deliveries: Sequence[Delivery]) -> None:
         """Return unsettled jobs to the queue."""
         for session in {delivery.session for delivery in deliveries}:
@@ -124,7 +131,7 @@ class Settler:
             self._counter.count_released(session.release(messages))
         await self.forgive_suspects(deliveries)
 
-    def _enforce_size_limits(self, answer: Answer) -> Answer:
+    def _within_size_and_quota(self, answer: Answer) -> Answer:
         """Replace a job's answer with an error if it exceeds the size limit or the publisher's storage quota.
 
         An answer within both limits is returned unchanged.
@@ -156,7 +163,7 @@ class Settler:
         self._counter.count_stage("store", time.perf_counter() - started)
         for (index, answer), body in zip(fresh.items(), bodies, strict=True):
             if body != answer.body:
-                answers[index] = stored_answer(answer, body)
+                answers[index] = stored_answer(answer, body, self.policy.model_name)
         return answers, [
             Stored(job_id, answer.identity.publisher, len(body) + _index_bytes(answer), ttl_s)
             for (index, answer), (job_id, body), ttl_s in zip(fresh.items(), entries, ttls_s, strict=False)

@@ -125,7 +125,7 @@ class Delivery:
 
     @property
     def held(self) -> bool:
-        """Whether the message is unacknowledged and its AMQP session is still alive."""
+        """Whether the message is `open`, and its AMQP session is still alive to acknowledge it."""
         return self.session.holds(self.message) and not self.session.lost.is_set()
 
     @property

@@ -1,7 +1,7 @@
-"""The one record of which model versions have failed, from a failure until the registry shows it.
+"""What this process knows about failed model versions. Only `FailedVersions` keeps and changes that knowledge.
 
-A worker learns of a failure in three ways: it finds it out itself, another worker announces it through Redis, or the
-registry has it as a tag.
+The lasting record is a tag in the registry, which workers set and `heimdall ctl` removes. A process learns of a failure
+in three ways: it finds it out itself, another worker announces it (`worker.operate.relay`), or it reads the tag.
 """
 
 import asyncio

@@ -221,6 +221,7 @@ class Swapper:
         """Roll back a version: tag it as failed in the registry, and switch to the remaining versions.
 
         A canary stops serving on this worker immediately. If the registry is unreachable, the tag is written later.
+        The registry is then read as for a `reload`, so that a predecessor that was refused gets another try.
         """
         self._installer.drop(version)
         log.error("model.failed", name=version.record.name, version=version.label, reason=reason)

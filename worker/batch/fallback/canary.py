@@ -2,7 +2,7 @@
 
 A canary may refuse a job, find no fix, raise, hang or crash the process. In each case the pipeline lets production
 answer the job, which keeps the failed attempt as its `canary_attempt`. Whether the canary's fixes are right is judged
-in `worker.feedback`.
+in `worker.feedback.trial.trials`, which can roll it back too.
 """
 
 import asyncio

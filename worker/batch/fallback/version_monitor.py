@@ -27,7 +27,7 @@ class VersionMonitor:
     """Tracks the inference failures of the production version, and starts the rollback of any version.
 
     Args:
-        roll_back: marks a version as failed and switches to another version.
+        roll_back: takes a version out of service, through `worker.rollout.swap.Swapper.fail`.
         evidence: takes the production version and its failed jobs, and describes the evidence that the version is
             faulty. Returns None if there is no evidence.
     """

@@ -8,7 +8,7 @@ from weakref import ref
 import numpy as np
 import pytest
 
-from heimdall.errors.jobs import InferenceFailed, JobIdConflict
+from heimdall.errors.jobs import Expired, InferenceFailed, JobIdConflict
 from heimdall.inference.model import model as models
 from heimdall.numerics.geo.wgs84 import metres_per_degree
 from heimdall.wire.events import COMPLETE, FAILED, CompleteEvent, FailedEvent
@@ -300,19 +300,19 @@ def test_stored_outcome_is_returned_unchanged(version):
     """
     for message in (sigmf_message(1), Message(message_id="b")):
         job = located(version, message)[0]
-        assert stored_answer(job, job.body) == replace(job, fresh=False, job=None, flags=())
+        assert stored_answer(job, job.body, "heimdall") == replace(job, fresh=False, job=None, flags=())
     for foreign in (b'{"code": "expired"}', b"[1]", b"no JSON"):
-        assert stored_answer(job, foreign).error == "job_id_conflict"
+        assert stored_answer(job, foreign, "heimdall").error == "job_id_conflict"
 
 
 def test_another_models_outcome_is_a_conflict(version):
-    """Neither its result nor its error is returned. Another version of the same model returns both."""
+    """Neither its result nor its error is returned, even to a job that is refused before it is given to a version."""
     result = located(version, sigmf_message(1))[0]
-    later = replace(version, record=replace(version.record, version="8"))
-    other = replace(version, record=replace(version.record, name="vhf"))
+    expired = admission.refuse(result.delivery, Expired("late"))
     for first in (result, result.replaced_by(InferenceFailed("x"))):
-        assert stored_answer(replace(first, version=later), first.body).body == first.body
-        assert stored_answer(replace(first, version=other), first.body).error == "job_id_conflict"
+        for job in (result, expired):
+            assert stored_answer(job, first.body, "heimdall").body == first.body
+            assert stored_answer(job, first.body, "vhf").error == "job_id_conflict"
 
 
 def test_located_job_produces_one_event(version):
@@ -348,7 +348,7 @@ def test_batch_job_produces_one_event_per_item(version):
 def test_session_id_that_looks_like_json_is_not_misparsed(version, text):
     """A session id that resembles a JSON key does not change how a stored outcome is classified."""
     (job,) = located(version, sigmf_message(1, headers={"session_id": text}))
-    outcome = stored_answer(job, job.body)
+    outcome = stored_answer(job, job.body, "heimdall")
     assert outcome.error is None
     assert [key for key, _ in event_bodies(outcome)] == [COMPLETE]
 

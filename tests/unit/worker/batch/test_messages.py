@@ -102,7 +102,7 @@ def test_error_is_dead_lettered_again_only_after_a_redelivery(error, fresh, rede
     """
     job = job_of(error, None if error else RESULT, redelivered=redelivered)
     if not fresh:
-        job = stored_answer(job, job.body) if error else replace(job, **stored(RESULT))
+        job = stored_answer(job, job.body, "heimdall") if error else replace(job, **stored(RESULT))
     assert is_dead(job) is dead
 
 

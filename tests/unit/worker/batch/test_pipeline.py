@@ -17,6 +17,7 @@ from heimdall.inference.model.loading import load_model
 from heimdall.inference.model.session import SessionOptions
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import LocalizationResult
+from tests.fuzz.memory import MemoryBroker, MemoryStore
 from tests.support.garbage import cyclic_garbage
 from tests.support.graphs import Shape, load, tone
 from tests.support.incoming_messages import Message, sigmf_message
@@ -62,7 +63,7 @@ class Settler(settling.Settler):
     """A settler that only records which jobs are answered or requeued."""
 
     def __init__(self, outcomes, metrics):
-        super().__init__(outcomes, counter(metrics), settling.AnswerPolicy("w-1", True, 10.0))
+        super().__init__(outcomes, counter(metrics), settling.AnswerPolicy("w-1", "heimdall", True, 10.0))
         self.answered = {}
         self.released = []
         self.error = None
@@ -511,6 +512,24 @@ async def test_unexpected_exception_fails_only_the_affected_job(line, good):
     assert broken == [3, 1]
     codes = {name: job.error for name, job in line.settler.answered.items()}
     assert codes == {"j0": None, "j1": "internal", "j2": None}
+
+
+async def test_job_that_waits_for_its_dead_letter_is_not_repeated_with_its_batch(line, good, monkeypatch):
+    """It has had its reply. A second attempt would send another, and acknowledge the job before its letter is kept."""
+    monkeypatch.setattr("worker.batch.pipeline.encode_answers", bug)
+    broker = MemoryBroker()
+    broker.dead_refusals = 10**9
+    line.settler = settling.Settler(MemoryStore(), counter(), line.settler.policy)
+    line.limit()
+    line.models.replace(Rollout(good))
+    for name, body in {"cut": LOUD[:-3], "sound": LOUD}.items():
+        broker.publish(sigmf_message(1, message_id=name, correlation_id=name, reply_to="amq.gen-x", body=body))
+    await line.pipeline.run(list(broker.deliver()), in_flight())
+    await line.settler.dead_letters.close()
+    assert ({name: len(replies) for name, replies in broker.replies.items()}, broker.acked) == (
+        {"cut": 1, "sound": 1},
+        {},
+    )
 
 
 async def test_swap_affects_only_later_batches(line, good, folder):

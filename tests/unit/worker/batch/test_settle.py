@@ -12,7 +12,7 @@ from worker.amqp.protocol.publishing import Confirm
 from worker.batch.admission import refuse
 from worker.batch.settle import AnswerPolicy, Settler
 
-POLICY = AnswerPolicy("w", events_enabled=False, stale_after_s=10.0)
+POLICY = AnswerPolicy("w", "heimdall", events_enabled=False, stale_after_s=10.0)
 
 
 def taken(broker, **message):

@@ -1,4 +1,5 @@
 import sys
+from contextlib import nullcontext
 
 import pytest
 from structlog.testing import capture_logs
@@ -46,7 +47,7 @@ def test_tracing_is_enabled_only_for_supported_otel_settings(monkeypatch, variab
         monkeypatch.setenv(name, value)
     with capture_logs() as log:
         tracing.configure("w", "heimdall.inference")
-    off = tracing.stage("features") is tracing.batch([])
+    off = all(isinstance(span, nullcontext) for span in (tracing.stage("features"), tracing.batch([])))
     tracing.shutdown(10)
     assert ([line["event"] for line in log], off) == ([event] if event else [], event != "tracing.enabled")
     assert text in str(log)

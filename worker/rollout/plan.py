@@ -289,9 +289,10 @@ def version_before(view: RegistryView) -> VersionRecord | None:
     return None if previous is None or previous.failed else replace(previous, alias=PRODUCTION)
 
 
-def describe(rollout: Rollout[VersionRecord]) -> str:
-    """Describe a rollout as text, such as `production 3, canary 4 at 10 %`."""
-    parts = [f"production {rollout.primary.version}"]
+def describe(rollout: Rollout[VersionRecord], *, is_new: bool = True) -> str:
+    """Describe a rollout as text, such as `production 3, canary 4 at 10 %`, or say that it serves already."""
+    production = rollout.primary.version
+    parts = [f"production {production}" if is_new else f"version {production} is already serving"]
     if rollout.canary is not None:
         parts.append(f"canary {rollout.canary.version} at {share_text(rollout.canary_weight, rollout.split)}")
     if rollout.shadow is not None:

@@ -251,7 +251,7 @@ class Swapper:
             self._metrics.swaps.labels("succeeded").inc()
             self._metrics.up_reloads.inc()
         # With `expect`, a poll may have made the change that the caller ordered.
-        serving = describe(plan) if has_changed or expect else f"version {plan.primary.version} is already serving"
+        serving = describe(plan, is_new=has_changed or expect is not None)
         return "; ".join([serving, *_failed_production(view), *view.passed_over])
 
     async def _read_registry(self) -> RegistryView:

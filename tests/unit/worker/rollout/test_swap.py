@@ -226,10 +226,19 @@ async def test_an_unchanged_rollout_stays_the_same_object():
     world = World(production=V1, canary=CANARY, shadow=CANARY)
     await world.swapper.sync()
     before, fetched = world.models.current, list(world.cache.fetched)
-    assert await world.swapper.sync() == "version 1 is already serving"
+    await world.swapper.sync()
     assert world.models.current is before
     assert world.cache.fetched == fetched
     assert world.count("succeeded") == 1
+
+
+async def test_reload_names_the_trials_even_if_a_poll_came_first():
+    """The operator who has just set a canary's weight reads it in the reply, whoever made the change."""
+    world = World(production=V1, canary=CANARY, shadow=SHADOW)
+    await world.swapper.sync()
+    world.registry.tag("2", WEIGHT_TAG, "50")
+    await world.swapper.sync(again=False)
+    assert await world.swapper.sync() == "version 1 is already serving, canary 2 at 50 %, shadow 3"
 
 
 async def test_unrelated_tag_change_causes_no_swap():

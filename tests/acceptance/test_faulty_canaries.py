@@ -30,7 +30,7 @@ from tests.support.metrics import page, value
 from tests.support.models import LATITUDE, LONGITUDE, metadata, tone, write_model
 from tests.support.secured import shipped_redis, with_login
 from tests.support.stack import fresh_vhost
-from tests.support.station import Station, publisher, station
+from tests.support.station import RELOAD_ONLY, Station, publisher, station
 from tests.support.waiting import until
 from tests.support.worlds import copied_registry
 from worker.rollout.plan import FAILED_TAG, WEIGHT_TAG
@@ -105,11 +105,7 @@ def operator(broker, registry_file, tmp_path_factory):
         fresh_vhost(broker) as amqp_url,
         station(amqp_url, with_login(store.url, "worker"), uri) as fleet,
     ):
-        fleet.settings = {
-            "HEIMDALL_REGISTRY_POLL_S": "3600",
-            "HEIMDALL_REGISTRY_TIMEOUT_S": "120",
-            "HEIMDALL_TRUTH_USERS": "guest",
-        }
+        fleet.settings = RELOAD_ONLY | {"HEIMDALL_REGISTRY_TIMEOUT_S": "120", "HEIMDALL_TRUTH_USERS": "guest"}
         for name in ("first", "second"):
             fleet.worker(HEIMDALL_INSTANCE=name)
         yield Operator(fleet)

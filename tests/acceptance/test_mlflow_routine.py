@@ -14,7 +14,7 @@ from heimdall_apps.stack.service import read_page
 from tests.support.mlflow_server import mlflow_server
 from tests.support.models import metadata, tone
 from tests.support.pages import Block, Terminal, blocks
-from tests.support.station import Station, station
+from tests.support.station import RELOAD_ONLY, Station, station
 from tests.support.upstream import localization_net_of_preset
 from worker.rollout.plan import SPLIT_TAG, WEIGHT_TAG
 
@@ -63,6 +63,7 @@ def test_mlflow_and_reload_suffice_after_the_first_version(amqp_url: str, redis_
     with ExitStack() as exits:
         url = exits.enter_context(mlflow_server(tmp_path, str(tmp_path / "artifacts"), {}))
         site = exits.enter_context(station(amqp_url, redis_url, url))
+        site.settings |= RELOAD_ONLY
         terminal, client = Terminal(site, tmp_path), site.registry._client()
         terminal.environment["MLFLOW_REQUIREMENTS_INFERENCE_TIMEOUT"] = "1"  # It would take longer than all the rest.
 

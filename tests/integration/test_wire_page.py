@@ -11,7 +11,7 @@ from heimdall.inference.builtin import BUILTIN
 from heimdall.numerics.geo.wgs84 import distance_m
 from tests.support.pages import Terminal, blocks
 from tests.support.secured import Secured
-from tests.support.station import station
+from tests.support.station import RELOAD_ONLY, station
 from tests.support.worlds import copied_registry
 from tests.unit.heimdall.inference.quality.test_channel_layout import TRANSMITTER, recordings, true_delays
 from worker.rollout.registry.client import DIGEST_TAG
@@ -28,6 +28,7 @@ def test_plain_publisher_and_curl_work_with_the_shipped_users(
     tracking_uri = copied_registry(registry_file, tmp_path)
     settings = {"HEIMDALL_DECLARE_TOPOLOGY": "false", "HEIMDALL_CONTROL_USERS": "operator", "HEIMDALL_STATE_DIR": ""}
     with station(secured.amqp("worker"), secured.redis("worker"), tracking_uri) as world:
+        world.settings |= RELOAD_ONLY
         first = world.worker(**settings)
         terminal = Terminal(world, tmp_path)
         terminal.environment["HEIMDALL_AMQP_URL"] = secured.amqp("client")

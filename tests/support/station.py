@@ -28,6 +28,8 @@ STATE = "state"
 """Name of the pre-filled worker state directory, which lies next to the model registry's database."""
 AS_IN_SERVICE = {"COVERAGE_PROCESS_CONFIG": "", "HEIMDALL_LOG_LEVEL": "INFO"}
 """Worker settings that disable code coverage and debug logging, since each costs more time than the job itself."""
+RELOAD_ONLY = {"HEIMDALL_REGISTRY_POLL_S": "3600"}
+"""Worker settings with which no poll of the registry makes a change that a test expects of `reload`."""
 
 
 def without_pandas() -> dict[str, str]:

@@ -160,9 +160,9 @@ def are_planes(first: Samples, second: Samples, *, is_odd: bool) -> bool:
     Args:
         is_odd: whether the recording has an odd number of samples, so that its second half begins one value later.
     """
-    declared = np.array([first, second], np.complex128)
-    if len(first) < _FEWEST_FRAMES or not np.isfinite(declared).all():
+    if len(first) < _FEWEST_FRAMES or not np.isfinite([first, second]).all():
         return False
+    declared = np.array([first, second], np.complex128)
     i, q = declared.view(np.float64)
     planar = i[:-1] + 1j * q[1:] if is_odd else i + 1j * q
     are_alike = _alternate_alike(declared)

@@ -226,7 +226,7 @@ async def test_an_unchanged_rollout_stays_the_same_object():
     world = World(production=V1, canary=CANARY, shadow=CANARY)
     await world.swapper.sync()
     before, fetched = world.models.current, list(world.cache.fetched)
-    await world.swapper.sync()
+    assert await world.swapper.sync() == "version 1 is already serving, canary 2 at 10 %, shadow 2"
     assert world.models.current is before
     assert world.cache.fetched == fetched
     assert world.count("succeeded") == 1
